@@ -1,76 +1,88 @@
-//! Predicts which entries of a source a backup excludes because of ignore rules, ignore files or cache directory tags.
+//! Reads a source's ignore file, and predicts which entries a backup excludes because of ignore rules or cache directory tags.
 
+use crate::BackupRequest;
 use crate::backup::request;
+use holdfast_protocol::metadata::BackupMetadata;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use rustix::fs::{Mode, OFlags};
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The first bytes of a `CACHEDIR.TAG` file, from the Cache Directory Tagging Specification.
 const CACHE_SIGNATURE: [u8; 43] = *b"Signature: 8a477f597d28d172789f06886806bc55";
 
-/// A directory of a source, with the ignore rules that apply to its entries.
+/// The name of the file in a source's root whose rules a Kopia backup applies.
+pub(crate) const IGNORE_FILE: &str = ".kopiaignore";
+/// The rules become arguments of kopia, and a part of its policy.
+const MAX_FILE_BYTES: u64 = 64 << 10;
+const MAX_FILE_RULES: usize = 1000;
+
+/// A directory of a source, with the ignore rules of the source.
 pub(crate) struct Directory {
     pub(crate) path: PathBuf,
-    /// The ignore rules of the directory and its ancestors, outermost first.
-    rules: Vec<Arc<Gitignore>>,
+    rules: Arc<Gitignore>,
 }
 
 impl Directory {
-    /// The root of a source, without rules.
-    pub(crate) fn root(path: &Path) -> Self {
+    /// The root of a source. Later `rules` override earlier ones.
+    pub(crate) fn root(path: &Path, rules: &[String]) -> Self {
+        let mut builder = GitignoreBuilder::new(path);
+        // kopia does not read `[^` as a negation.
+        for rule in rules.iter().filter(|rule| !rule.contains("[^")) {
+            // An invalid rule is predicted to exclude nothing.
+            let _ = builder.add_line(None, &request::escape_braces(rule.trim_start()));
+        }
         Self {
             path: path.to_owned(),
-            rules: Vec::new(),
+            rules: Arc::new(builder.build().unwrap_or_else(|_| Gitignore::empty())),
         }
     }
 
-    /// A subdirectory that inherits this directory's rules.
+    /// A subdirectory.
     pub(crate) fn child(&self, path: PathBuf) -> Self {
         Self {
             path,
-            rules: self.rules.clone(),
-        }
-    }
-
-    /// Adds the `given` rules and those of the directory's ignore files. They override the earlier rules.
-    pub(crate) fn add_rules(&mut self, given: &[String], file_names: &[String]) {
-        let directory_rules = rules(&self.path, given, file_names);
-        if !directory_rules.is_empty() {
-            self.rules.push(Arc::new(directory_rules));
+            rules: Arc::clone(&self.rules),
         }
     }
 
     /// Whether the rules exclude an entry of this directory.
     pub(crate) fn ignores(&self, entry: &Path, is_dir: bool) -> bool {
-        // The innermost directory with a matching rule decides.
-        let mut matches = self.rules.iter().rev().map(|rules| rules.matched(entry, is_dir));
-        matches
-            .find(|rule| !rule.is_none())
-            .is_some_and(|rule| rule.is_ignore())
+        self.rules.matched(entry, is_dir).is_ignore()
     }
 }
 
-/// The given rules, followed by those of the directory's ignore files. Unlike kopia, this follows no symlink.
-fn rules(directory: &Path, given: &[String], file_names: &[String]) -> Gitignore {
-    let texts: Vec<String> = file_names
-        .iter()
-        .filter_map(|name| io::read_to_string(open_regular(&directory.join(name))?).ok())
-        .collect();
-    let lines = given
-        .iter()
-        .map(String::as_str)
-        .chain(texts.iter().flat_map(|text| text.lines()));
+/// The rules of the [`IGNORE_FILE`] in `root`. `None` unless that is readable text in the volume, and within the limits.
+pub(crate) fn file_rules(root: &Path) -> Option<Vec<String>> {
+    let path = root.join(IGNORE_FILE).canonicalize().ok()?;
+    path.strip_prefix(root.canonicalize().ok()?).ok()?;
 
-    let mut rules = GitignoreBuilder::new(directory);
-    // kopia does not read `[^` as a negation.
-    for rule in lines.filter(|rule| !rule.contains("[^")) {
-        // An invalid rule is predicted to exclude nothing.
-        let _ = rules.add_line(None, &request::escape_braces(rule));
+    let mut bytes = Vec::new();
+    let length = open_regular(&path)?
+        .take(MAX_FILE_BYTES + 1)
+        .read_to_end(&mut bytes)
+        .ok()?;
+    let text = holdfast_protocol::text::decode(&bytes).ok()?;
+
+    let lines = text
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .map(str::trim_start);
+    let rules: Vec<_> = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
+    (length as u64 <= MAX_FILE_BYTES && rules.len() <= MAX_FILE_RULES && !text.contains('\0'))
+        .then_some(rules)
+}
+
+/// Appends the [`file_rules`] to those of a request, unless it is for a safety backup.
+pub(crate) fn with_file_rules(mut request: BackupRequest) -> BackupRequest {
+    if !BackupMetadata::from_tags(&request.tags).is_some_and(|tag| tag.safety)
+        && let Some(rules) = file_rules(&request.read_from)
+    {
+        request.options.ignore.get_or_insert_default().extend(rules);
     }
-    rules.build().unwrap_or_else(|_| Gitignore::empty())
+    request
 }
 
 /// Opens a regular file. The volume's owner could use a symlink to read the Job's secrets, or a named pipe to block it.
@@ -97,15 +109,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ignore_file_that_is_a_symlink_is_not_read() -> io::Result<()> {
+    fn ignore_file_is_read_as_people_save_it_and_within_limits() -> std::io::Result<()> {
         let volume = tempfile::tempdir()?;
-        let root = volume.path();
-        std::fs::write(root.join("password"), "guess")?;
-        std::os::unix::fs::symlink("password", root.join("link"))?;
-        for (name, expected) in [("password", true), ("link", false)] {
-            let mut directory = Directory::root(root);
-            directory.add_rules(&[], &[name.to_owned()]);
-            assert_eq!(directory.ignores(&root.join("guess"), false), expected, "{name}");
+        let rules_of = |bytes: &[u8]| {
+            std::fs::write(volume.path().join(IGNORE_FILE), bytes)?;
+            std::io::Result::Ok(file_rules(volume.path()))
+        };
+
+        let text = "\u{feff}*.tmp\r\n# comment\r\n  \r\n  !keep.tmp";
+        let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [text.as_bytes(), &utf_16] {
+            assert_eq!(rules_of(bytes)?.unwrap_or_default(), ["*.tmp", "!keep.tmp"]);
+        }
+
+        assert!(rules_of(&b"a\n".repeat(MAX_FILE_RULES))?.is_some());
+        let (many, long) = (b"a\n".repeat(MAX_FILE_RULES + 1), b"a".repeat((64 << 10) + 1));
+        for unusable in [&many[..], &long, b"a\0", b"caf\xe9"] {
+            assert_eq!(rules_of(unusable)?, None);
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn ignore_file_is_read_through_a_symlink_only_in_the_volume() -> std::io::Result<()> {
+        let parent = tempfile::tempdir()?;
+        let root = parent.path().join("volume");
+        std::fs::create_dir(&root)?;
+        for (target, is_read) in [("rules", true), ("../password", false)] {
+            std::fs::write(root.join(target), "guess")?;
+            std::os::unix::fs::symlink(target, root.join(IGNORE_FILE))?;
+            assert_eq!(file_rules(&root).is_some(), is_read, "{target}");
+            std::fs::remove_file(root.join(IGNORE_FILE))?;
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 
 use crate::backup::changes::Changes;
 use crate::backup::databases::PagedFiles;
-use crate::backup::exclusions::{Directory, is_cache};
+use crate::backup::exclusions::{Directory, file_rules, is_cache};
 use crate::backup::sample::Candidates;
 use crate::backup::savings::Savings;
 use crate::backup::stale::Risk;
@@ -91,7 +91,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Scans the entries under `root`, except the system directories and what `options` or the engine's defaults exclude.
+    /// Scans the entries under `root`, except the system directories and what `options` or Kopia's ignore file exclude.
     #[must_use]
     pub fn of(root: &Path, options: &BackupOptions, engine: EngineKind) -> Self {
         Self::with_risk(root, options, engine, Risk::NoFile)
@@ -106,16 +106,11 @@ impl Survey {
     ) -> Self {
         let mut ignore = options.ignore.clone().unwrap_or_default();
         ignore.extend(system_directory_rules());
-        let mut root = Directory::root(root);
-        root.add_rules(&ignore, &[]);
-
-        let is_kopia = engine == EngineKind::Kopia;
-        let skips_caches = options.ignore_cache_dirs.unwrap_or(is_kopia);
-        let ignore_files = if is_kopia {
-            vec![".kopiaignore".to_owned()]
-        } else {
-            Vec::new()
-        };
+        if engine == EngineKind::Kopia {
+            ignore.extend(file_rules(root).unwrap_or_default());
+        }
+        let root = Directory::root(root, &ignore);
+        let skips_caches = options.ignore_cache_dirs == Some(true);
 
         let mut survey = Self::default();
         // One level at a time, because recursion could overflow the stack.
@@ -125,7 +120,7 @@ impl Survey {
             let (found, subdirectories) = level
                 .into_par_iter()
                 .filter(|directory| !(skips_caches && is_cache(&directory.path)))
-                .map(|directory| Self::directory(directory, &ignore_files, risk))
+                .map(|directory| Self::directory(&directory, risk))
                 .reduce(
                     Default::default,
                     |(mut all, mut next), (found, subdirectories)| {
@@ -140,13 +135,7 @@ impl Survey {
         survey
     }
 
-    fn directory(
-        mut directory: Directory,
-        ignore_files: &[String],
-        risk: Risk<'_>,
-    ) -> (Self, Vec<Directory>) {
-        directory.add_rules(&[], ignore_files);
-
+    fn directory(directory: &Directory, risk: Risk<'_>) -> (Self, Vec<Directory>) {
         let mut survey = Self::default();
         let mut subdirectories = Vec::new();
         for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {

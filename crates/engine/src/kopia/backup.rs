@@ -50,7 +50,6 @@ impl Connection {
         let is_safety = tag.is_some_and(|tag| tag.safety);
         let check = SourceCheck {
             root: &read_from,
-            ignore_files: &files.ignore_dot_files,
             central: self.settings.central,
         };
         let exclusions = if is_safety {

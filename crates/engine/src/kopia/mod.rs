@@ -632,7 +632,6 @@ impl Repository for Connection {
         let files = self.files_of_safety_backup(source)?;
         let check = SourceCheck {
             root,
-            ignore_files: &files.ignore_dot_files,
             central: self.settings.central,
         };
         source_scan::scan(
@@ -667,6 +666,11 @@ impl Repository for Connection {
         self.connect_for_writing(CONTEXT)?;
         self.check_unique_id(CONTEXT)?;
 
+        let requests: Vec<_> = requests
+            .iter()
+            .cloned()
+            .map(crate::backup::exclusions::with_file_rules)
+            .collect();
         let mut applied = None;
         let mut confirmation = routine::Confirmation::default();
         for (number, request) in requests.iter().enumerate() {

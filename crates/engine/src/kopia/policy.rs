@@ -28,6 +28,9 @@ const INHERIT: &str = "inherit";
 /// Makes the source inherit its ignore rules.
 const INHERIT_RULES: &str = "--clear-ignore";
 
+/// kopia reads its ignore files in every directory, and cannot be given none. This name is never that of a file.
+pub(super) const NO_IGNORE_FILE: &str = ".";
+
 const REMOVE_NEVER_COMPRESS: &str = "--remove-never-compress=";
 
 /// Flags that disable kopia's retention.
@@ -114,7 +117,7 @@ struct ErrorHandling {
 pub(super) struct Files {
     pub(super) ignore: Vec<String>,
     pub(super) ignore_cache_dirs: Option<bool>,
-    pub(super) ignore_dot_files: Vec<String>,
+    ignore_dot_files: Vec<String>,
     /// In bytes; 0 means no limit.
     pub(super) max_file_size: u64,
     /// The [`directories_with_rules`] of the source, which are no part of its effective policy.
@@ -239,11 +242,21 @@ impl EffectivePolicy {
             Switch {
                 flag: "--ignore-cache-dirs",
                 current: self.files.skips_caches(),
-                requested: *ignore_cache_dirs,
-                inherited: inherited.files.skips_caches(),
+                requested: Some(*ignore_cache_dirs == Some(true)),
+                inherited: false,
             },
         ];
         flags.extend(switches.iter().filter_map(Switch::change));
+
+        if self.files.ignore_dot_files != [NO_IGNORE_FILE] {
+            flags.push(format!("--add-dot-ignore={NO_IGNORE_FILE}"));
+            let others = self
+                .files
+                .ignore_dot_files
+                .iter()
+                .filter(|name| *name != NO_IGNORE_FILE);
+            flags.extend(others.map(|name| format!("--remove-dot-ignore={name}")));
+        }
 
         let requested = ignore.as_deref().unwrap_or_default();
         flags.extend(rules(&self.files.ignore, requested, &inherited.files.ignore));
@@ -274,19 +287,30 @@ fn rules(current: &[String], requested: &[String], parent: &[String]) -> Vec<Str
         };
     }
 
-    let wanted: BTreeSet<&String> = requested.iter().chain(copied_rules(parent)).collect();
-    if current.iter().collect::<BTreeSet<_>>() == wanted {
+    let wanted = sortable(&[copied_rules(parent), requested].concat());
+    if current.iter().cloned().collect::<BTreeSet<_>>() == wanted {
         return Vec::new();
     }
 
     // Adds every rule, because the current rules may be inherited and would be replaced.
     let add = wanted.iter().map(|rule| format!("--add-ignore={rule}"));
-    let extra = current.iter().filter(|rule| !wanted.contains(rule));
+    let extra = current.iter().filter(|rule| !wanted.contains(*rule));
     add.chain(extra.map(|rule| format!("--remove-ignore={rule}")))
         .collect()
 }
 
-/// The inherited rules that a source with rules of its own keeps. kopia sorts the list, but a negation only works after
+/// Indents `rules` so that each negation keeps its place among the others. kopia sorts the rules, and skips leading spaces
+/// when it matches them.
+fn sortable(rules: &[String]) -> BTreeSet<String> {
+    let runs = rules.chunk_by(|a, b| a.starts_with('!') == b.starts_with('!'));
+    let indented = runs
+        .rev()
+        .enumerate()
+        .flat_map(|(spaces, run)| run.iter().map(move |rule| " ".repeat(spaces) + rule));
+    indented.collect()
+}
+
+/// The inherited rules that a source with rules of its own keeps. kopia has sorted the list, but a negation only works after
 /// the rule it negates, so a copy could exclude wanted files. Backing up too much is safer.
 fn copied_rules(parent: &[String]) -> &[String] {
     let has_negation = parent.iter().any(|rule| rule.starts_with('!'));
@@ -608,8 +632,12 @@ mod tests {
 
     #[test]
     fn only_keep_all_policy_needs_no_change() {
-        let changes =
-            |text: &str| policy(text).changes(&EffectivePolicy::default(), &BackupOptions::default());
+        let changes = |text: &str| {
+            let mut policy = policy(text);
+            policy.files =
+                serde_json::from_str(r#"{"ignoreCacheDirs":false,"ignoreDotFiles":["."]}"#).unwrap();
+            policy.changes(&EffectivePolicy::default(), &BackupOptions::default())
+        };
         assert!(changes(r#"{"retention":{"keepLatest":2147483647}}"#).is_empty());
         assert_eq!(changes("{}"), KEEP_ALL, "unset retention must be overridden");
         assert_eq!(
@@ -632,7 +660,7 @@ mod tests {
             r#"{"files":{"ignore":["*.tmp"]},"compression":{"compressorName":"none","neverCompress":[".gz"]}}"#,
         );
         let defined = policy(
-            r#"{"retention":{"keepLatest":2147483647},"files":{"ignore":["b","a","*.tmp"],"ignoreCacheDirs":false},
+            r#"{"retention":{"keepLatest":2147483647},"files":{"ignore":["b","a","*.tmp"],"ignoreCacheDirs":false,"ignoreDotFiles":["."]},
                 "compression":{"compressorName":"zstd","neverCompress":[".gz",".jpg"]}}"#,
         );
         let mut options = BackupOptions {
@@ -657,7 +685,6 @@ mod tests {
             ]
         );
         let back = [
-            "--ignore-cache-dirs=inherit",
             "--clear-ignore",
             "--compression=inherit",
             "--remove-never-compress=.jpg",

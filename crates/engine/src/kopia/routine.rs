@@ -275,7 +275,12 @@ fn options_digest(options: &BackupOptions, is_device: bool) -> String {
         ..options.clone()
     };
     // Another release may have other rules, or a kopia with other defaults.
-    digest(&json!([options, is_device, env!("CARGO_PKG_VERSION")]))
+    digest(&json!([
+        options,
+        is_device,
+        policy::NO_IGNORE_FILE,
+        env!("CARGO_PKG_VERSION")
+    ]))
 }
 
 fn digest(value: &Value) -> String {

@@ -4,6 +4,7 @@
 //! private copy, which cannot change afterwards. Other movers check only the directories that [`super::source_scan`] visits.
 
 use super::metadata::stored_name;
+use crate::backup::exclusions::IGNORE_FILE;
 use crate::backup::survey::display;
 use crate::{EngineError, ErrorClass};
 use rayon::prelude::*;
@@ -18,8 +19,6 @@ const RENAME_ADVICE: &str = "Rename it, or use a Restic repository";
 
 pub(super) struct SourceCheck<'a> {
     pub(super) root: &'a Path,
-    /// The names of the files that kopia reads ignore rules from, following symlinks.
-    pub(super) ignore_files: &'a [String],
     /// Whether the volume's owner must not obtain the repository's keys. Otherwise the check tolerates a live volume's
     /// read errors.
     pub(super) central: bool,
@@ -41,15 +40,14 @@ impl SourceCheck<'_> {
         Ok(())
     }
 
-    /// Fails if an ignore file of the directory links out of the volume.
-    pub(super) fn check_ignore_files(&self, directory: &Path) -> Result<(), EngineError> {
-        // kopia opens these by name, even in a directory that it may not list.
-        for file in self.ignore_files.iter().map(|name| directory.join(name)) {
-            let found = self.accessible(&file, file.symlink_metadata())?;
-            if found.is_some_and(|found| found.is_symlink()) && !is_within(self.root, &file) {
-                let problem = "is a symlink that does not lead to a file in the volume";
-                return Err(self.rejected(&file, problem, "Replace it with a regular file, or delete it"));
-            }
+    /// Fails if the directory's ignore file links out of the volume. kopia would follow the link if another client changed
+    /// its policy.
+    pub(super) fn check_ignore_file(&self, directory: &Path) -> Result<(), EngineError> {
+        let file = directory.join(IGNORE_FILE);
+        let found = self.accessible(&file, file.symlink_metadata())?;
+        if found.is_some_and(|found| found.is_symlink()) && !is_within(self.root, &file) {
+            let problem = "is a symlink that does not lead to a file in the volume";
+            return Err(self.rejected(&file, problem, "Replace it with a regular file, or delete it"));
         }
         Ok(())
     }
@@ -83,7 +81,7 @@ impl SourceCheck<'_> {
 
     /// Checks a directory's entries, and returns its subdirectories.
     fn check_directory(&self, directory: &Path) -> Result<Vec<PathBuf>, EngineError> {
-        self.check_ignore_files(directory)?;
+        self.check_ignore_file(directory)?;
 
         let mut subdirectories = Vec::new();
         let mut altered_names = HashSet::new();
@@ -172,14 +170,7 @@ mod tests {
         .unwrap();
         symlink("/proc/self/root", root.join("outside")).unwrap();
         symlink(target.replace("ROOT", root.to_str().unwrap()), &link).unwrap();
-        let ignore_files = &[".kopiaignore".to_owned()];
-        SourceCheck {
-            root,
-            ignore_files,
-            central: true,
-        }
-        .run()
-        .is_err()
+        SourceCheck { root, central: true }.run().is_err()
     }
 
     #[test]

@@ -7,7 +7,7 @@
 use super::metadata::{self, Record, Records};
 use super::policy::Files;
 use super::source_check::SourceCheck;
-use crate::backup::exclusions::{Directory, is_cache};
+use crate::backup::exclusions::{Directory, IGNORE_FILE, file_rules, is_cache};
 use crate::backup::stale::Risk;
 use crate::backup::survey::{Survey, display};
 use crate::{BackupOptions, EngineError, ErrorClass, is_in_system_directory};
@@ -18,6 +18,9 @@ use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+
+/// Keeps the names small enough for a termination message.
+const IGNORE_FILES_LIMIT: usize = 3;
 
 /// Whether an application may change the source while kopia reads it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,7 +84,9 @@ pub(super) fn scan(
 
     let mut found = Findings::default();
     let requested = options.ignore.as_deref().unwrap_or_default();
-    for rule in policy.ignore.iter().filter(|rule| !requested.contains(rule)) {
+    let is_requested = |rule: &str| requested.iter().any(|other| other.trim_start() == rule);
+    let rules = policy.ignore.iter().map(|rule| rule.trim_start());
+    for rule in rules.filter(|rule| !is_requested(rule)) {
         found.note(
             "matches of the repository's own ignore rules",
             root,
@@ -89,13 +94,22 @@ pub(super) fn scan(
         );
     }
 
+    let file = root.join(IGNORE_FILE);
+    match file_rules(root) {
+        Some(rules) if rules.is_empty() || exclusions == Exclusions::Forbidden => {}
+        Some(_) => found.note("matches of ignore files", root, &file),
+        None => found
+            .ignore_files
+            .extend(file.is_file().then(|| display(root, &file))),
+    }
+
     // One level at a time, because recursion could overflow the stack.
-    let mut level = vec![Directory::root(root)];
+    let mut level = vec![Directory::root(root, &policy.ignore)];
     while !level.is_empty() {
         // Merging at once keeps the limits on the collected files, however many directories the level has.
         let scanned = level
             .into_par_iter()
-            .map(|directory| scan.inspect_directory(directory))
+            .map(|directory| scan.inspect_directory(&directory))
             .try_reduce(Findings::default, |mut all, findings| {
                 all.merge(findings);
                 Ok(all)
@@ -110,10 +124,14 @@ pub(super) fn scan(
         return Err(EngineError::explained(
             ErrorClass::Failed,
             format!("the rollback could delete {path}, but a safety backup would not contain it"),
-            "a .kopiaignore file or the repository's own kopia policy (see `kopia policy list`) excludes it",
+            "the repository's own kopia policy (see `kopia policy list`) excludes it",
             "Remove that rule",
         ));
     }
+
+    found.ignore_files.truncate(IGNORE_FILES_LIMIT);
+    found.survey.unapplied_ignore_files =
+        (!found.ignore_files.is_empty()).then(|| found.ignore_files.join(", "));
 
     let parts: Vec<String> = found
         .omitted
@@ -148,6 +166,8 @@ struct Findings {
     /// The first entry that a rule or the size limit excludes, other than a system directory.
     excluded: Option<String>,
     records: Records,
+    /// The ignore files whose rules do not apply.
+    ignore_files: Vec<String>,
     /// The directories to scan next.
     subdirectories: Vec<Directory>,
 }
@@ -171,6 +191,7 @@ impl Findings {
         self.survey.merge(other.survey);
         self.excluded = self.excluded.take().or(other.excluded);
         self.records.merge(other.records);
+        self.ignore_files.extend(other.ignore_files);
         self.subdirectories.extend(other.subdirectories);
     }
 }
@@ -186,24 +207,21 @@ struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// Inspects a directory and those of its entries that the policy's rules and the ignore files include.
-    fn inspect_directory(&self, mut directory: Directory) -> Result<Findings, EngineError> {
+    /// Inspects a directory and those of its entries that the policy's rules include.
+    fn inspect_directory(&self, directory: &Directory) -> Result<Findings, EngineError> {
         let root = self.root;
         let path = directory.path.as_path();
         let mut found = Findings::default();
 
-        self.inspect_ignore_files(path, &mut found)?;
+        let is_in_system = self.is_system(path);
+        if !is_in_system {
+            self.check.check_ignore_file(path)?;
+        }
         if self.policy.skips_caches() && is_cache(path) {
-            if self.options.ignore_cache_dirs.is_none() {
-                found.note("contents of cache directories", root, path);
-            }
             return Ok(found);
         }
 
         let is_root = path == root;
-        let is_in_system = self.is_system(path);
-        let given: &[String] = if is_root { &self.policy.ignore } else { &[] };
-        directory.add_rules(given, &self.policy.ignore_dot_files);
 
         let mut records = metadata::Directory::new();
         if is_root && let Ok(metadata) = root.metadata() {
@@ -229,6 +247,9 @@ impl Scan<'_> {
             }
 
             self.check.check_unique(&path, &mut altered_names)?;
+            if !is_root && !is_dir && !is_system && path.ends_with(IGNORE_FILE) {
+                found.ignore_files.push(display(root, &path));
+            }
             if let Ok(metadata) = entry.metadata() {
                 self.record(entry.file_name(), &path, &metadata, &mut records);
                 if !is_system && !self.is_too_large(&metadata) {
@@ -261,29 +282,6 @@ impl Scan<'_> {
     /// Whether the policy's size limit excludes an entry.
     fn is_too_large(&self, entry: &Metadata) -> bool {
         !entry.is_dir() && self.policy.max_file_size > 0 && entry.len() > self.policy.max_file_size
-    }
-
-    fn inspect_ignore_files(&self, directory: &Path, found: &mut Findings) -> Result<(), EngineError> {
-        if !self.is_system(directory) {
-            self.check.check_ignore_files(directory)?;
-        }
-
-        for name in &self.policy.ignore_dot_files {
-            let file = directory.join(name);
-            let Ok(metadata) = file.symlink_metadata() else {
-                continue;
-            };
-
-            if metadata.is_file() || metadata.is_symlink() {
-                found.note("matches of ignore files", self.root, &file);
-            }
-            // kopia follows the link and the scan does not, so its rules may exclude anything.
-            if metadata.is_symlink() {
-                let matches = format!("whatever the symlink {} matches", display(self.root, &file));
-                found.excluded.get_or_insert(matches);
-            }
-        }
-        Ok(())
     }
 
     /// The scan does not know the rules of a directory that has its own kopia policy, so they may exclude anything in it.

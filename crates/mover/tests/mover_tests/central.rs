@@ -34,7 +34,7 @@ fn cache_directory_hides_neither_links_nor_placeholders() {
     let fixture = fixture();
     assert_eq!(back_up(&fixture, "/pvc/victim", None).code, Some(0));
     let assert_rejected = |name: &str| {
-        let run = back_up(&fixture, "/pvc/data", None);
+        let run = back_up(&fixture, "/pvc/data", Some(true));
         assert_eq!(
             run.class(),
             Some(FailureClass::OperationFailed),

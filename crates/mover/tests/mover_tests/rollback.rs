@@ -3,8 +3,11 @@
 
 mod cost;
 mod damage;
+mod exclusions;
+mod faithful;
 mod limits;
 mod metadata;
+mod metadata_lifetime;
 mod properties;
 mod room;
 mod unusual_format;

@@ -69,8 +69,8 @@ fn redo_log_that_changed_with_the_same_size_and_time_is_backed_up() {
 #[ignore = "slow, needs kopia, root"]
 fn owners_of_excluded_files_are_not_recorded() {
     for (engine, ignore_cache_dirs, expected) in [
-        (EngineKind::Kopia, None, vec![0]),
-        (EngineKind::Kopia, Some(false), vec![0, 2]),
+        (EngineKind::Kopia, Some(true), vec![0]),
+        (EngineKind::Kopia, None, vec![0, 2]),
         (EngineKind::Restic, None, vec![0, 1, 2]),
         (EngineKind::Restic, Some(true), vec![0, 1]),
     ] {

@@ -36,14 +36,13 @@ on_both_engines!(
     hard_links_need_room_only_once,
     sparse_files_are_rolled_back_sparsely,
     dry_run_changes_nothing,
-    safety_backup_holds_every_file_or_fails,
+    safety_backup_holds_every_file,
     rollback_succeeds_on_an_ordinary_volume,
     rollback_fits_a_full_volume,
 );
 
 on_both_engines!(
     "slow, needs kopia, root";
-    dry_run_predicts_that_a_safety_backup_would_lack_a_file,
     half_restored_volume_is_backed_up_only_if_the_restore_was_of_selected_paths,
     interrupted_rollback_is_marked_although_the_root_is_unwritable,
     overwrites_another_users_file_in_a_writable_directory,
@@ -170,7 +169,7 @@ fn failed_backup_names_the_user_that_has_the_permissions(fixture: &Fixture, _: &
     assert_eq!((run.class(), run.taken().len()), (None, 1), "{}", run.message);
 }
 
-fn safety_backup_holds_every_file_or_fails(fixture: &Fixture, _: &TakenSnapshot) {
+fn safety_backup_holds_every_file(fixture: &Fixture, _: &TakenSnapshot) {
     fixture.directory("source/lost+found", 0o700);
     let mut item = fixture.item("safety");
     item.options.ignore = Some(vec!["/lost+found".to_owned()]);
@@ -185,15 +184,6 @@ fn safety_backup_holds_every_file_or_fails(fixture: &Fixture, _: &TakenSnapshot)
         )
     };
     fs::write(fixture.path("source/.kopiaignore"), "sub\n").unwrap();
-    if fixture.engine == EngineKind::Kopia {
-        let run = back_up();
-        assert!(
-            run.taken().is_empty() && run.message.contains("excludes"),
-            "{}",
-            run.message
-        );
-        fs::write(fixture.path("source/.kopiaignore"), "absent\n").unwrap();
-    }
     let run = back_up();
     assert_eq!(run.class(), None, "{}", run.message);
     succeed(
@@ -201,20 +191,6 @@ fn safety_backup_holds_every_file_or_fails(fixture: &Fixture, _: &TakenSnapshot)
         named(fixture, &run.taken()[0], "r", Existing::Replace, &[]),
     );
     assert!(fixture.path("target/sub/b").exists());
-}
-
-fn dry_run_predicts_that_a_safety_backup_would_lack_a_file(fixture: &Fixture, taken: &TakenSnapshot) {
-    succeed(fixture, rollback(fixture, taken));
-    let check = |rule: &str| {
-        fs::write(fixture.path("target/sub/.kopiaignore"), rule).unwrap();
-        let mut item = rollback(fixture, taken);
-        (item.dry_run, item.check_safety_backup) = (true, true);
-        fixture.run_as(1000, Operation::Restore { item })
-    };
-    assert_eq!(check("absent").class(), None);
-    let run = check("b");
-    let is_refused = run.message.contains("could delete sub/b") && run.message.contains("--no-safety-backup");
-    assert_eq!(is_refused, fixture.engine == EngineKind::Kopia, "{}", run.message);
 }
 
 fn rollback_succeeds_on_an_ordinary_volume(fixture: &Fixture, _: &TakenSnapshot) {

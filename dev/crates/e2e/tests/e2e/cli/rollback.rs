@@ -710,19 +710,16 @@ async fn check_of_a_killed_plugin_is_removed() -> Result<()> {
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, kopia"]
-async fn rollback_that_would_lose_a_file_excluded_by_kopiaignore_is_refused_before_the_stop() -> Result<()> {
+async fn uploaded_ignore_file_is_named_and_neither_excludes_files_nor_stops_a_rollback() -> Result<()> {
     let app = App::new("ignore-file", &["wiki"]).await?;
     app.exec("mkdir wiki/a && echo x.dat > wiki/a/.kopiaignore && touch wiki/a/x.dat")
         .await?;
     app.back_up().await?;
-    let refusal = app.refused(ROLL_BACK).await?;
-    assert!(
-        refusal.contains("could delete a/x.dat") && refusal.contains("Remove that rule. To"),
-        "{refusal}"
-    );
-    app.tenant
-        .expect(&format!("{ROLL_BACK} --no-safety-backup"), 0, "was rolled back")
-        .await?;
+    app.tenant.expect("doctor", 0, "a/.kopiaignore").await?;
+
+    app.exec("rm wiki/a/x.dat").await?;
+    app.tenant.expect(ROLL_BACK, 0, "was rolled back").await?;
+    app.exec("test -e wiki/a/x.dat").await?;
     app.scenario.end().await
 }
 
