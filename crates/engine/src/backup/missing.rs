@@ -3,7 +3,8 @@
 use super::changes::{Changes, changed};
 use super::exclusions::is_cache;
 use super::stored;
-use crate::{EngineError, Repository, SnapshotInfo};
+use crate::files::Reader;
+use crate::{EngineError, SnapshotInfo};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
@@ -31,8 +32,8 @@ impl Names {
 /// Logs and counts the entries that the new `snapshot` of `root` lacks. A listing can only miss an entry that was
 /// replaced, which gives it and its directory a later ctime than any that the scan has seen. Rules that are
 /// `unknown` to the scan may exclude anything in those directories.
-pub(crate) fn count(
-    repository: &dyn Repository,
+pub(crate) fn count<R: Reader>(
+    open: impl FnOnce() -> Result<R, EngineError>,
     snapshot: &SnapshotInfo,
     root: &Path,
     scan: &Changes,
@@ -64,7 +65,7 @@ pub(crate) fn count(
     }
 
     let mut missing: BTreeSet<_> = paths.iter().map(PathBuf::as_path).collect();
-    for (path, _) in stored::entries(repository.reader()?.as_ref(), snapshot, root, missing.clone())? {
+    for (path, _) in stored::entries(&open()?, snapshot, root, missing.clone())? {
         missing.remove(path);
     }
     // A journal or a lock file that comes and goes has not existed throughout.

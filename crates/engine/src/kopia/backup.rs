@@ -107,7 +107,13 @@ impl Connection {
                 pins.extend(connection.amend_metadata(request, &created, parent, &records, scan)?);
 
                 let unknown = &files.directories_with_rules;
-                match missing::count(connection, &created, &read_from, &changes, unknown)? {
+                match missing::count(
+                    || connection.open_reader(),
+                    &created,
+                    &read_from,
+                    &changes,
+                    unknown,
+                )? {
                     0 => {}
                     count => pins.push(format!("{TAG_MISSING}:{count}")),
                 }

@@ -1,6 +1,7 @@
 //! Backs up directories to a Restic repository.
 
 use super::convert::{self, failed};
+use super::reader::Blobs;
 use super::source_errors::WatchedSource;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
@@ -192,7 +193,8 @@ impl Connection {
         }
 
         let unsaved = convert::info(hex(file.id), &file);
-        let missing = missing::count(self, &unsaved, &request.read_from, &scan.changes, &[])?;
+        let open = || Blobs::open(self).map(|blobs| blobs.with_unsaved(&file));
+        let missing = missing::count(open, &unsaved, &request.read_from, &scan.changes, &[])?;
         if missing > 0 {
             if may_repeat {
                 match self.back_up_with_index(writer, request, scan, cached, false) {

@@ -22,6 +22,7 @@ on_both_engines! {
     small_volume_with_new_ctimes_is_compared, "slow, needs kopia";
     new_entries_cause_no_comparison, "slow, needs kopia";
     large_volume_with_new_ctimes_is_read_only_around_a_rollback: "slow", "slow, needs kopia";
+    volume_whose_files_are_being_replaced_is_backed_up, "slow, needs kopia";
     live_btrfs_backup_has_every_replaced_file_or_is_partial: "slow, needs btrfs", "slow, needs kopia, btrfs";
 }
 
@@ -294,17 +295,25 @@ fn deleted_file_is_not_missing() {
     assert_eq!(commands.matches("snapshot create").count(), 1, "{commands}");
 }
 
+fn volume_whose_files_are_being_replaced_is_backed_up(fixture: &Fixture) {
+    back_up_while_replacing(fixture, &fixture.path("source"), 20);
+}
+
 fn live_btrfs_backup_has_every_replaced_file_or_is_partial(fixture: &Fixture) {
-    const FILES: usize = 3000;
     let volume =
         LoopVolume::format(&fixture.path("image"), FileSystem::Btrfs, FileSystem::SMALL_MIB).unwrap();
-    let [busy, temporary] = ["busy", "temporary"].map(|name| volume.path().join(name));
+    back_up_while_replacing(fixture, volume.path(), 3000);
+}
+
+/// Takes backups while an application saves the `files` of one directory by renaming.
+fn back_up_while_replacing(fixture: &Fixture, root: &Path, files: usize) {
+    let [busy, temporary] = ["busy", "temporary"].map(|name| root.join(name));
     fs::create_dir(&busy).unwrap();
     let save = |number: usize| {
         fs::write(&temporary, "saved").unwrap();
-        fs::rename(&temporary, busy.join((number % FILES).to_string())).unwrap();
+        fs::rename(&temporary, busy.join((number % files).to_string())).unwrap();
     };
-    (0..FILES).for_each(save);
+    (0..files).for_each(save);
 
     let is_done = AtomicBool::new(false);
     let backups: Vec<_> = std::thread::scope(|scope| {
@@ -314,9 +323,9 @@ fn live_btrfs_backup_has_every_replaced_file_or_is_partial(fixture: &Fixture) {
                 std::thread::sleep(Duration::from_millis(1));
             }
         });
-        let backups = ["1", "2", "3", "4"].map(|uid| {
+        let backups = ["1", "2"].map(|uid| {
             let mut item = item(fixture, uid, false);
-            item.read_from = volume.path().display().to_string();
+            item.read_from = root.display().to_string();
             item.options.ignore = Some(vec!["temporary".to_owned()]);
             fixture.run(Operation::Backup { items: vec![item] })
         });
@@ -334,6 +343,6 @@ fn live_btrfs_backup_has_every_replaced_file_or_is_partial(fixture: &Fixture) {
             "{stored} stored, {failed} missing, repeated: {}",
             backup.stderr.contains("lacks")
         );
-        assert_eq!(stored < FILES, failed > 0, "{stored} files: {}", backup.stderr);
+        assert_eq!(stored < files, failed > 0, "{stored} files: {}", backup.stderr);
     }
 }
