@@ -85,7 +85,7 @@ fn link_to_the_password_does_not_confirm_a_guess() {
 #[ignore = "needs kopia"]
 fn policy_above_or_below_a_source_cannot_change_its_backups() {
     let fixture = fixture();
-    fixture.back_up(0..1);
+    assert_eq!(back_up(&fixture, "/pvc/data", Some(true)).code, Some(0));
     for path in ["/", "/pvc", "/pvc/data/c", r"/pvc/data\c"] {
         let run = back_up(&fixture, path, Some(false));
         assert!(
@@ -95,8 +95,10 @@ fn policy_above_or_below_a_source_cannot_change_its_backups() {
         );
     }
     assert_eq!(back_up(&fixture, "/pvc/data-2", Some(false)).code, Some(0));
+    let mut item = fixture.item("second");
+    item.options.ignore_cache_dirs = Some(true);
     assert_eq!(
-        fixture.back_up(1..2)[0].size_bytes,
+        fixture.run(Operation::Backup { items: vec![item] }).taken()[0].size_bytes,
         1500,
         "the cache directory is still skipped"
     );

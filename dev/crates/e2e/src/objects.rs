@@ -61,14 +61,6 @@ pub fn deletes_need_exclusive_access() -> bool {
     }
 }
 
-/// Whether the engine preserves hard links, named pipes and extended attributes.
-pub fn keeps_every_kind_of_file() -> bool {
-    match engine() {
-        Engine::Restic => true,
-        Engine::Kopia | Engine::Unknown => false,
-    }
-}
-
 /// The StorageClass in `HOLDFAST_E2E_CSI_CLASS`, if that variable is set.
 pub fn selected_csi_class() -> Option<&'static str> {
     static CLASS: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();

@@ -116,23 +116,6 @@ pub struct Content {
 }
 
 impl Content {
-    /// The entries expected after a restore: some engines drop named pipes and hard links.
-    pub fn in_a_snapshot(&self) -> Vec<String> {
-        if objects::keeps_every_kind_of_file() {
-            return self.entries.clone();
-        }
-        let files = self.entries.iter().filter(|entry| !entry.starts_with("fifo "));
-        files
-            .map(|entry| {
-                let mut parts: Vec<&str> = entry.splitn(7, ' ').collect();
-                if let Some(links) = parts.get_mut(3).filter(|links| **links != "-") {
-                    *links = "1";
-                }
-                parts.join(" ")
-            })
-            .collect()
-    }
-
     /// Blocks of one file.
     pub fn blocks_of(&self, path: &str) -> Result<u64> {
         let end = format!(" ./{path}");

@@ -102,7 +102,7 @@ fn kopia_downloads_no_unchanged_file_with_hard_links_or_attributes() {
     assert!(bytes < FILE_BYTES, "{bytes}");
     assert!(contents() == original_contents);
     assert_eq!(modes(), original_modes);
-    getxattr(tagged, "user.DOSATTRIB", &mut [0_u8; 100][..]).unwrap();
+    assert!(getxattr(tagged, "user.DOSATTRIB", &mut [0_u8; 100][..]).is_err());
     assert!(getxattr(inherits, "system.posix_acl_access", &mut [0_u8; 100][..]).is_err());
 }
 

@@ -9,7 +9,7 @@ use crate::privileged::walk;
 use crate::restores::{restore_item, result};
 use crate::support::{Fixture, Run, random_bytes, source};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, VolumeRead};
-use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
+use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{Existing, RestoreResult};
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, mknodat, setxattr};
@@ -101,6 +101,13 @@ fn verify(fixture: &Fixture, read_percent: u8) -> Run {
         restore_to: None,
         tuning: Default::default(),
     })
+}
+
+fn damaged(verification: &Run) -> u64 {
+    match &verification.outcome().result {
+        OperationResult::Verified(result) => result.damaged,
+        _ => panic!("{}", verification.message),
+    }
 }
 
 #[test]
@@ -276,7 +283,7 @@ fn lost_metadata_is_damage_that_does_not_keep_a_user_from_the_contents() {
             run.message
         );
         assert!(
-            run.cause().contains("1 of 2") && run.message.contains("ACLs"),
+            damaged(&run) == 1 && run.message.contains("ACLs"),
             "{}",
             run.message
         );
@@ -352,11 +359,7 @@ fn deleted_metadata_snapshot_is_damage_that_the_next_backup_does_not_share() {
     let taken = take(&fixture, live(&fixture, "second"));
 
     let run = verify(&fixture, 0);
-    assert!(
-        run.cause().contains("1 of 2 backups are damaged"),
-        "{}",
-        run.message
-    );
+    assert_eq!(damaged(&run), 1, "{}", run.message);
     assert_exact(&fixture, &taken);
 }
 

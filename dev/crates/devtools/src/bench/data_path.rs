@@ -109,6 +109,9 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         part(&format!("unchanged-s3-{name}"), &|| {
             unchanged_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
         });
+        part(&format!("metadata-s3-{name}"), &|| {
+            files_with_metadata(&fixtures.on_s3(engine)?, args.files, runs, limits)
+        });
         part(&format!("large-{name}"), &|| {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)
@@ -293,6 +296,18 @@ fn unchanged_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> R
     let mut steps = vec![("First backup", Operation::Backup, None)];
     steps.extend(std::iter::repeat_n(unchanged, runs));
     compare_with_cli(setup, &steps, 1, limits)
+}
+
+/// kopia's CLI neither stores nor restores this metadata, so its ratios have no goal.
+fn files_with_metadata(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
+    files::write_small(&setup.source(), count)?;
+    files::add_metadata(&setup.source(), count)?;
+    let steps = [
+        ("First backup", Operation::Backup, None),
+        ("Unchanged backup", Operation::Backup, None),
+        ("Restore", Operation::Restore, None),
+    ];
+    compare_with_cli(setup, &steps, runs, limits)
 }
 
 fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Result<Report> {

@@ -200,7 +200,7 @@ async fn projection_requires_every_opt_in_and_ends_with_the_job() -> Result<()> 
     shared.no_copies().await?;
     let original = content(&lab, ns, DATA_PVC).await?;
     let actual = content(&lab, ns, "back").await?;
-    assert_eq!(actual.entries, original.in_a_snapshot());
+    assert_eq!(actual.entries, original.entries);
 
     // Delete Jobs run in the Secret's namespace and need no projection.
     shared

@@ -156,7 +156,7 @@ async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
     assert_eq!(failure.class, "SourceUnreadable");
     let named = ["private", "locked"].map(|name| failure.message.contains(name));
     // Kopia names the first of them.
-    let whole = objects::keeps_every_kind_of_file();
+    let whole = objects::engine() == holdfast_api::repository::Engine::Restic;
     assert!(
         named == [true, true] || !whole && named != [false, false],
         "{}",
@@ -174,7 +174,7 @@ async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
     );
     assert_eq!(status.snapshot, None);
     // Kopia leaves an incomplete manifest, which it cleans up itself.
-    if objects::keeps_every_kind_of_file() {
+    if whole {
         assert_eq!(scenario.count().await?, 0, "a partial snapshot was kept");
     }
     scenario.end().await
@@ -333,28 +333,8 @@ async fn privileged_restore_preserves_all_metadata() -> Result<()> {
         "{not_restored:?}"
     );
     let actual = list_as_root(&lab, &ns, "back").await?;
-    if objects::keeps_every_kind_of_file() {
-        assert_eq!(actual, original, "bytes, modes, owners, links, times");
-        assert_eq!(attributes(&lab, &ns, "back").await?, had, "extended attributes");
-    } else {
-        let in_it = |line: &&String| !line.starts_with("fifo ");
-        // Kopia derives a directory's mtime from its newest entry and does not preserve hard links.
-        let normalize = |line: &String| {
-            let mut parts: Vec<&str> = line.splitn(8, ' ').collect();
-            match parts.first().copied() {
-                Some("directory") => parts[5] = "-",
-                Some("regular_file") => parts[4] = "1",
-                Some(_) | None => {}
-            }
-            parts.join(" ")
-        };
-        let kept = |all: &[String]| -> Vec<String> { all.iter().filter(in_it).map(normalize).collect() };
-        assert_eq!(
-            kept(&actual),
-            kept(&original),
-            "bytes, modes, owners, symbolic links, times"
-        );
-    }
+    assert_eq!(actual, original, "bytes, modes, owners, links, times");
+    assert_eq!(attributes(&lab, &ns, "back").await?, had, "extended attributes");
     let now = content_blocks(&lab, &ns, "back").await?;
     assert!(
         now < 8 * 1024 * 1024 && blocks < 8 * 1024 * 1024,

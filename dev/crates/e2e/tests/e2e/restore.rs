@@ -96,11 +96,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     assert_eq!(resolved.kopia_snapshot_id.as_deref(), Some(id.as_str()));
 
     let actual = content(&lab, &ns, "back").await?;
-    assert_eq!(
-        actual.entries,
-        original.in_a_snapshot(),
-        "bytes, modes, links, times"
-    );
+    assert_eq!(actual.entries, original.entries, "bytes, modes, links, times");
     assert!(
         original.entries.iter().any(|e| e.starts_with("fifo ")),
         "{:?}",
@@ -116,8 +112,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
         "the holes are back: {blocks} blocks"
     );
 
-    // An unprivileged mover cannot restore ownership and reports that. Kopia stores no extended attributes.
-    let keeps_every_kind = objects::keeps_every_kind_of_file();
+    // An unprivileged mover cannot restore ownership and reports that.
     let not_restored = status.not_restored.context("status.notRestored")?;
     assert_eq!(
         (
@@ -127,25 +122,23 @@ async fn restores_into_a_new_namespace() -> Result<()> {
             not_restored.xattrs,
             not_restored.special_files
         ),
-        (1, 0, 0, i64::from(keeps_every_kind), 0),
+        (1, 0, 0, 1, 0),
         "{not_restored:?}"
     );
     let mut examples = not_restored.examples;
     examples.sort();
-    let mut expected = vec!["theirs: owner 1001:2000"];
-    if keeps_every_kind {
-        expected.insert(0, "deep/er/est/file: extended attribute security.capability");
-    }
+    let expected = [
+        "deep/er/est/file: extended attribute security.capability",
+        "theirs: owner 1001:2000",
+    ];
     assert_eq!(examples, expected);
-    if objects::keeps_every_kind_of_file() {
-        let has = attributes(&lab, &ns, "back").await?;
-        let may: Vec<_> = had
-            .iter()
-            .filter(|line| !line.contains(" security."))
-            .cloned()
-            .collect();
-        assert_eq!(has, may, "attributes that its owner may set");
-    }
+    let mut may = had.clone();
+    may.retain(|line| !line.contains(" security."));
+    assert_eq!(
+        attributes(&lab, &ns, "back").await?,
+        may,
+        "attributes that its owner may set"
+    );
     let differ: Vec<_> = actual
         .owners
         .iter()

@@ -38,6 +38,27 @@ pub fn write_many(root: &Path, numbers: Range<u32>, length: impl Fn(usize) -> us
     Ok(())
 }
 
+/// Gives each of the first `count` files of [`write_many`] an ACL and an attribute, and each hundredth a second name.
+pub fn add_metadata(root: &Path, count: u32) -> Result<()> {
+    // Version 2, with entries for the owner, user 7, the group, the mask and others (`linux/posix_acl_xattr.h`).
+    let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 6, 0, 7, 0, 0, 0]);
+    let acl = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+
+    for number in 0..count {
+        let path = root.join(format!("{:04}/{number:06}", number / 100));
+        xattr::set(&path, "system.posix_acl_access", &acl)?;
+        xattr::set(
+            &path,
+            "user.checksum",
+            format!("{:032x}", number.wrapping_mul(2_654_435_761)).as_bytes(),
+        )?;
+        if number % 100 == 0 {
+            fs::hard_link(&path, path.with_extension("link"))?;
+        }
+    }
+    Ok(())
+}
+
 /// A shell script that writes `count` files of `bytes` each, 100 per directory, under this many `levels` of directories.
 /// Each part of the first file's path is `0`.
 pub fn fill_script(count: u32, bytes: u32, levels: usize) -> String {

@@ -51,7 +51,7 @@ async fn evicted_restore_finishes_on_the_same_volume_without_a_lookup() -> Resul
     let s = Scenario::with_repository(&lab, "evicted-restore", None).await?;
     let ns = &s.namespace;
     s.back_up("one", POLICY).await?;
-    let expected = content(&lab, ns, DATA_PVC).await?.in_a_snapshot();
+    let expected = content(&lab, ns, DATA_PVC).await?.entries;
     pods::run_on_pvc(&lab, ns, DATA_PVC, "echo newer > newer").await?;
     let mut rollback = of_backup(&s, DATA_PVC, json!({ "pvcRef": { "name": DATA_PVC } }));
     rollback["spec"]["options"] = json!({ "enableFileDeletion": true });
