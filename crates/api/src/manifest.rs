@@ -165,7 +165,7 @@ mod tests {
         let good = json!({ "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "p" } }] });
         assert_eq!(policy(good.clone()), [""; 0]);
         let mut bad = good.clone();
-        bad["preflight"] = json!([]);
+        bad["preflight"] = json!({});
         assert!(policy(bad)[0].contains("spec.preflight is not supported"));
         let mut bad = good;
         bad["sources"][0]["pvx"] = json!({});
