@@ -78,7 +78,6 @@ pub(super) fn scan(
         device: root.metadata().map_or(0, |found| found.dev()),
         check,
         policy,
-        options,
         risk,
     };
 
@@ -202,7 +201,6 @@ struct Scan<'a> {
     device: u64,
     check: &'a SourceCheck<'a>,
     policy: &'a Files,
-    options: &'a BackupOptions,
     risk: Risk<'a>,
 }
 
