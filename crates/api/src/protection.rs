@@ -90,6 +90,9 @@ pub struct RecordedProtection {
     pub adoption: Option<AdoptionMode>,
     /// `spec.files`.
     pub files: Option<Files>,
+    /// `spec.verification` is empty, which turns the default check off.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unverified: bool,
     /// `spec.copyMethod`.
     pub copy_method: CopyMethod,
     /// The part of `spec.mover` that [`MoverSpec::identity_only`] keeps.

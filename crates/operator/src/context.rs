@@ -76,6 +76,8 @@ pub struct Context {
     pub health: Mutex<HashMap<RepositoryKey, Arc<tokio::sync::Mutex<crate::health::Tracker>>>>,
     /// The backups that have just started, which the cache may not show yet.
     pub starting_backups: Mutex<HashMap<crate::cache::keys::TargetKey, crate::backup::overlap::Claim>>,
+    /// When this process first looked for due verifications.
+    pub verifying_since: OnceLock<jiff::Timestamp>,
     /// The backup hooks that this process is running.
     pub hooks: crate::backup::exec::HookRunner,
     /// The Restores that can be deleted without leaving their PVC half restored.
@@ -122,6 +124,7 @@ impl Context {
             bin_reviews: Mutex::default(),
             health: Mutex::default(),
             last_workloads: Mutex::default(),
+            verifying_since: OnceLock::new(),
             hooks: Default::default(),
             unstarted_restores: Default::default(),
             volume_snapshot_used: Default::default(),

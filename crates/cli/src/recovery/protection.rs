@@ -8,6 +8,7 @@ use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::{CopyMethod, PolicyIdentity, Retention};
 use holdfast_api::protection::{RecordedProtection, RecordedSchedule};
 use holdfast_api::shared::{DeletionPolicy, RepositoryRef};
+use holdfast_api::verification::Verification;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
 use holdfast_cache::retention::{SAFETY_BACKUP_RETENTION, keep};
 use holdfast_core::retention::{Completed, retain};
@@ -305,6 +306,9 @@ impl<'a> LostPolicy<'a> {
             ..new_policy::fixed_settings()
         };
 
+        if record.unverified {
+            spec.verification = Some(Verification::default());
+        }
         if self.pruned == 0 {
             spec.retention.clone_from(&record.retention);
         }

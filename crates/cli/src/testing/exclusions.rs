@@ -105,3 +105,25 @@ async fn doctor_names_the_ignore_files_that_the_newest_backup_did_not_apply() {
     env.ok("backup wiki").await;
     assert_eq!(env.findings("").await, [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn rollback_to_a_backup_with_omissions_names_them_and_says_how_to_get_the_files_back() {
+    let env = TestEnv::protected().await;
+    let omitted = "contents of cache directories (1, such as .venv)";
+    let taken = json!({ "omitted": omitted, "resolved": { "omitted": omitted } });
+    env.set_fault(
+        Op::Backup,
+        Fault::Report(json!({ "result": { "backedUp": { "first": taken } } })),
+    );
+    env.ok("backup wiki --name older").await;
+    env.clear_faults();
+    env.set_files("data", &[("v1", GIB), (".venv/python", 1)]);
+
+    let output = env.ok("rollback snapshot/older --yes").await;
+    let command = output
+        .assert_has(omitted)
+        .command("restore snapshot/data-rollback");
+    env.ok(&format!("{} --yes", command.replace("PATH", ".venv")))
+        .await;
+    assert!(env.files("data").contains_key(".venv/python"));
+}

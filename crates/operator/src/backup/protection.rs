@@ -8,6 +8,7 @@ use holdfast_api::protection::{
     Manager, RecordedProtection, RecordedSchedule, RecordedTest, SCHEDULES_LIMIT,
 };
 use holdfast_api::shared::DeletionPolicy;
+use holdfast_api::verification::Verification;
 use holdfast_api::{SnapshotPolicy, names};
 use kube::ResourceExt as _;
 
@@ -64,6 +65,7 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
             .filter(|policy| *policy != DeletionPolicy::Delete),
         adoption: spec.adoption,
         files: spec.files.clone(),
+        unverified: spec.verification == Some(Verification::default()),
         copy_method: spec.copy_method,
         user: user(spec.mover.as_ref(), &inputs.mover),
         hooks: spec.hooks.clone(),

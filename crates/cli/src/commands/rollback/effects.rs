@@ -71,13 +71,18 @@ fn name_deleted_files(changes: &ExpectedChanges) -> String {
     }
 }
 
-/// A line with the command that restores excluded files from the safety backup, if the policy excludes any.
+/// A line with the command that restores excluded files from the safety backup, if the restored backup may lack any.
 pub fn offer_excluded_files(plan: &VolumePlan, namespace: &str) -> Option<String> {
     let volume = &plan.volume;
     if volume.is_block {
         return None;
     }
-    let rules = restore_check::excluded_rules(&volume.source)?;
+    let may_delete = plan
+        .changes
+        .as_ref()
+        .is_none_or(|changes| changes.deleted_files > 0);
+    let omitted = (plan.has_omissions && may_delete).then(|| "those that the backup lacks".to_owned());
+    let rules = restore_check::excluded_rules(&volume.source).or(omitted)?;
 
     let command = Command::new("restore")
         .arg(snapshots::argument(plan.safety_backup.as_ref()?))

@@ -34,6 +34,8 @@ pub struct VolumePlan {
     pub backup_time: Timestamp,
     /// Logical size of that backup in bytes, if it is known.
     pub backup_bytes: Option<i64>,
+    /// Whether that backup lacks something that its policy did not exclude.
+    pub has_omissions: bool,
     /// What the dry run has found. `None` if it could not inspect the volume's files.
     pub changes: Option<Box<ExpectedChanges>>,
     pub safety_backup: Option<Snapshot>,
@@ -82,6 +84,7 @@ pub async fn volumes(
             // The dry run reports the time.
             backup_time: Timestamp::default(),
             backup_bytes: None,
+            has_omissions: false,
             check_uid: None,
             safety_backup,
             restore,
@@ -192,6 +195,7 @@ impl VolumePlan {
         choose::review_lookup(source, &resolved, choose::Access::Overwrite)?;
         self.backup_time = resolved.data_time().context("the backup has no start time")?;
         self.backup_bytes = resolved.size_bytes;
+        self.has_omissions = resolved.omitted.is_some();
         if let Some(snapshot) = &mut self.safety_backup
             && let Some(id) = &resolved.kopia_snapshot_id
         {

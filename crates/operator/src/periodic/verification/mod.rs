@@ -20,13 +20,13 @@ use crate::targets::{self, Target};
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::shared::PeriodicSchedule;
-use holdfast_api::verification::{HandledRequest, VerificationRun, is_requested};
+use holdfast_api::verification::{HandledRequest, Verification, VerificationRun, is_requested};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::periodic::{LastRun, Recurrence};
 use holdfast_core::reasons::{Reason, Severity};
 use holdfast_core::schedule::Timetable;
 use holdfast_runtime::queue::Next;
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
@@ -109,6 +109,7 @@ impl PeriodicJob for VerificationJob {
         // The targets of one repository share a timetable, which remembers its searches.
         let mut timetables: BTreeMap<_, Option<Timetable>> = BTreeMap::new();
         let mut tasks = Vec::new();
+        let since = scheduled_since(ctx, policy);
         for target in targets::active(&ctx.cache, policy) {
             let has_backup = target.has_backup(&ctx.cache);
             for (mode, schedule) in modes.iter().cloned() {
@@ -118,7 +119,7 @@ impl PeriodicJob for VerificationJob {
                     Entry::Vacant(entry) => entry.insert(parse_schedule(ctx, &target, mode, schedule)?),
                 };
 
-                let recurrence = recurrence(&target, mode, timetable.clone());
+                let recurrence = recurrence(&target, mode, timetable.clone(), since);
                 if has_backup && (!policy.spec.suspend || recurrence.is_requested()) {
                     let check = Check {
                         target: target.clone(),
@@ -183,9 +184,13 @@ fn request(policy: &SnapshotPolicy) -> Option<String> {
     policy.annotations().get(names::RUN_REQUESTED).cloned()
 }
 
-/// The policy's checks and their schedules. A policy that configures none gets a quick check on request.
+/// The policy's checks and their schedules. A policy that turns them off still gets a quick check on request.
 fn modes(policy: &SnapshotPolicy) -> Vec<(Mode, Option<PeriodicSchedule>)> {
-    let spec = policy.spec.verification.clone().unwrap_or_default();
+    let spec = policy
+        .spec
+        .verification
+        .clone()
+        .unwrap_or_else(Verification::weekly);
     let quick = spec.quick.map(|quick| (Mode::Quick, quick.schedule));
     let deep = spec.deep.map(|deep| (Mode::Deep, deep.schedule));
 
@@ -226,11 +231,29 @@ fn parse_schedule(
         })
 }
 
-fn recurrence(target: &Target, mode: Mode, timetable: Option<Timetable>) -> Recurrence {
+/// The time from which a policy's first check is scheduled.
+///
+/// From its creation, the default check of every existing policy would be overdue after an upgrade. From the operator's start
+/// alone, it would never be due in a cluster that is off at night.
+fn scheduled_since(ctx: &Context, policy: &SnapshotPolicy) -> Timestamp {
+    let created = policy.creation_timestamp().map(|time| time.0).unwrap_or_default();
+    if policy.spec.verification.is_some() {
+        return created;
+    }
+
+    let started = *ctx.verifying_since.get_or_init(|| ctx.clock.now());
+    let last_backup = policy
+        .status
+        .as_ref()
+        .and_then(|status| status.last_successful_snapshot);
+    created.max(started.min(last_backup.unwrap_or(started)))
+}
+
+fn recurrence(target: &Target, mode: Mode, timetable: Option<Timetable>, since: Timestamp) -> Recurrence {
     let policy = &*target.policy;
     Recurrence {
         timetable,
-        created_at: policy.creation_timestamp().map(|t| t.0).unwrap_or_default(),
+        created_at: since,
         request: request(policy)
             .filter(|request| target.pvc.iter().all(|pvc| is_requested(request, &pvc.name))),
         last: last_run(target, mode).map_or_else(LastRun::default, |run| LastRun {

@@ -192,6 +192,39 @@ async fn nothing_runs_before_the_first_backup_or_while_suspended() {
 }
 
 #[tokio::test]
+async fn policy_without_settings_is_verified_weekly_but_not_at_once_after_an_upgrade() {
+    const WEEK: i64 = 7 * 24 * 60;
+    for mode in ["ReadWrite", "ReadOnly"] {
+        let mut fixture = verifying(Value::Null);
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["mode"] = json!(mode));
+        super::advance_clock(&mut fixture, 0);
+        fixture.server.edit(&policy_path(), |policy| {
+            policy["status"]["lastSuccessfulSnapshot"] = json!(fixture.ctx.clock.now())
+        });
+
+        for _ in 0..2 {
+            assert_ne!(reconcile(&fixture).await, Next::AwaitChange);
+            assert!(fixture.server.under(JOBS).is_empty());
+
+            super::advance_clock(&mut fixture, WEEK);
+            assert_eq!(options(&run(&fixture, &checked(1, &[])).await), (1, false));
+        }
+    }
+}
+
+#[tokio::test]
+async fn default_check_that_was_missed_while_the_cluster_was_off_runs_unless_it_is_turned_off() {
+    for (spec, jobs) in [(Value::Null, 1), (json!({}), 0)] {
+        let mut fixture = verifying(spec);
+        super::advance_clock(&mut fixture, 8 * 24 * 60);
+        reconcile(&fixture).await;
+        assert_eq!(fixture.server.under(JOBS).len(), jobs);
+    }
+}
+
+#[tokio::test]
 async fn request_checks_a_suspended_policy_without_settings_and_reports_when_it_is_handled() {
     let fixture = verifying(Value::Null);
     let request = |value: &str| {

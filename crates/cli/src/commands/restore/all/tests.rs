@@ -68,6 +68,29 @@ fn files(env: &TestEnv, pvc: &str) -> String {
 }
 
 #[tokio::test(start_paused = true)]
+async fn recovered_policy_is_verified_unless_that_was_turned_off() {
+    for is_off in [false, true] {
+        let old = TestEnv::protected().await;
+        let verification = if is_off {
+            json!({ "quick": null })
+        } else {
+            Value::Null
+        };
+        old.put(
+            "snapshotpolicies/wiki",
+            json!({ "spec": { "verification": verification } }),
+        );
+        old.advance("1m").await;
+        old.ok("backup wiki").await;
+
+        let env = rebuild(&old, "").await;
+        env.ok(RECOVER).await;
+        let recovered = env.get("snapshotpolicies/wiki")["spec"]["verification"].take();
+        assert_eq!(recovered == json!({}), is_off, "{recovered}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn forged_settings_are_applied_only_after_their_content_is_confirmed() {
     let old = TestEnv::protected().await;
     old.ok("backup wiki").await;
