@@ -197,15 +197,6 @@ spec:
                     description: Size and file counts of the backup.
                     nullable: true
                     properties:
-                      attributesOmitted:
-                        description: >-
-                          Number of files and directories whose extended attributes or ACLs the engine
-                          did not store.
-                        format: int64
-                        maximum: 9007199254740992.0
-                        minimum: -9007199254740992.0
-                        nullable: true
-                        type: integer
                       bytesNew:
                         description: >-
                           Stored bytes that the previous backup of the same source does not have, if the
@@ -221,15 +212,6 @@ spec:
                           log was excluded, so that the backup may be inconsistent.
                         nullable: true
                         type: string
-                      expandedBytes:
-                        description: >-
-                          The bytes that a restore needs, if they exceed the source volume only because
-                          hard links become copies.
-                        format: int64
-                        maximum: 9007199254740992.0
-                        minimum: -9007199254740992.0
-                        nullable: true
-                        type: integer
                       filesFailed:
                         default: 0
                         description: >-
@@ -280,6 +262,12 @@ spec:
                         maximum: 9007199254740992.0
                         minimum: -9007199254740992.0
                         type: integer
+                      unappliedIgnoreFiles:
+                        description: >-
+                          The first few `.kopiaignore` files whose rules the backup did not apply,
+                          comma-separated.
+                        nullable: true
+                        type: string
                     type: object
                   storage:
                     description: >-

@@ -163,11 +163,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
-                      rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                      rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
                     - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                     - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                   inheritSecurityContextFrom:
                     description: Not supported.
                     type: object
@@ -689,6 +689,16 @@ spec:
                         maxLength: 128
                         minLength: 1
                         type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            spec.schedule.full.cron must be a schedule such as '0 3 * * MON-FRI', '@daily'
+                            or '@every 6h'
+                          optionalOldSelf: true
+                          rule: >-
+                            oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                            self.matches('^ *@(hourly|daily|midnight|weekly|monthly|yearly|annually|every
+                            ([0-9]+([.][0-9]+)?(h|m|s|ms))+) *$') || size(self.findAll('[!-~]+')) == 5 &&
+                            self.matches('^[[:space:]\\pZ]*([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+[+]?([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?(,([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?)*[[:space:]\\pZ]*$') && !self.matches('(?i)tue-(mon)|wed-(mon|tue)|thu-(mon|tue|wed)|fri-(mon|tue|wed|thu)|sat-(mon|tue|wed|thu|fri)|feb-(jan)|mar-(jan|feb)|apr-(jan|feb|mar)|may-(jan|feb|mar|apr)|jun-(jan|feb|mar|apr|may)|jul-(jan|feb|mar|apr|may|jun)|aug-(jan|feb|mar|apr|may|jun|jul)|sep-(jan|feb|mar|apr|may|jun|jul|aug)|oct-(jan|feb|mar|apr|may|jun|jul|aug|sep)|nov-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct)|dec-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov)') && self.replace('-', '.').findAll('[0-9]+[.][0-9]\\b').all(r, double(int(double(r))) * 1.1 < double(r) + 0.001) && self.replace('-', '.').findAll('[0-9]+[.][0-9]{2}\\b').all(r, double(int(double(r))) * 1.01 < double(r) + 0.001)
                       jitter:
                         description: Maximum delay added to each run, such as `5m`. At most 24h.
                         maxLength: 32
@@ -704,12 +714,6 @@ spec:
                     - message: "spec.schedule.full.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                       rule: "!has(self.timezone)"
                     - message: >-
-                        spec.schedule.full.cron needs five fields (minute hour day month weekday) or a
-                        macro such as @daily
-                      rule: >-
-                        self.cron.matches('^(\\S+(
-                        +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
-                    - message: >-
                         spec.schedule.full.jitter must be a duration of at most 24h, such as 90s or
                         1h30m
                       rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
@@ -724,6 +728,16 @@ spec:
                         maxLength: 128
                         minLength: 1
                         type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            spec.schedule.quick.cron must be a schedule such as '0 3 * * MON-FRI', '@daily'
+                            or '@every 6h'
+                          optionalOldSelf: true
+                          rule: >-
+                            oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                            self.matches('^ *@(hourly|daily|midnight|weekly|monthly|yearly|annually|every
+                            ([0-9]+([.][0-9]+)?(h|m|s|ms))+) *$') || size(self.findAll('[!-~]+')) == 5 &&
+                            self.matches('^[[:space:]\\pZ]*([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+[+]?([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?(,([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?)*[[:space:]\\pZ]*$') && !self.matches('(?i)tue-(mon)|wed-(mon|tue)|thu-(mon|tue|wed)|fri-(mon|tue|wed|thu)|sat-(mon|tue|wed|thu|fri)|feb-(jan)|mar-(jan|feb)|apr-(jan|feb|mar)|may-(jan|feb|mar|apr)|jun-(jan|feb|mar|apr|may)|jul-(jan|feb|mar|apr|may|jun)|aug-(jan|feb|mar|apr|may|jun|jul)|sep-(jan|feb|mar|apr|may|jun|jul|aug)|oct-(jan|feb|mar|apr|may|jun|jul|aug|sep)|nov-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct)|dec-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov)') && self.replace('-', '.').findAll('[0-9]+[.][0-9]\\b').all(r, double(int(double(r))) * 1.1 < double(r) + 0.001) && self.replace('-', '.').findAll('[0-9]+[.][0-9]{2}\\b').all(r, double(int(double(r))) * 1.01 < double(r) + 0.001)
                       jitter:
                         description: Maximum delay added to each run, such as `5m`. At most 24h.
                         maxLength: 32
@@ -739,12 +753,6 @@ spec:
                     - message: "spec.schedule.quick.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                       rule: "!has(self.timezone)"
                     - message: >-
-                        spec.schedule.quick.cron needs five fields (minute hour day month weekday) or a
-                        macro such as @daily
-                      rule: >-
-                        self.cron.matches('^(\\S+(
-                        +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
-                    - message: >-
                         spec.schedule.quick.jitter must be a duration of at most 24h, such as 90s or
                         1h30m
                       rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
@@ -754,6 +762,13 @@ spec:
                     minLength: 1
                     nullable: true
                     type: string
+                    x-kubernetes-validations:
+                    - message: spec.schedule.timezone must be a time zone such as Europe/Berlin or UTC
+                      optionalOldSelf: true
+                      rule: >-
+                        oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                        self.matches('^[A-Z][^:]*$') && self != 'Local' &&
+                        timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0
                 type: object
             required:
             - repository

@@ -231,6 +231,12 @@ spec:
                         maxLength: 255
                         minLength: 1
                         type: string
+                        x-kubernetes-validations:
+                        - message: "spec.backend.gcs.bucket must be only a name: put a path in prefix"
+                          optionalOldSelf: true
+                          rule: >-
+                            oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                            self.matches('^[-.:_A-Za-z0-9]+$')
                       prefix:
                         description: >-
                           Object name prefix. It is used exactly as written, so end it with `/`. Defaults
@@ -306,6 +312,12 @@ spec:
                         maxLength: 255
                         minLength: 1
                         type: string
+                        x-kubernetes-validations:
+                        - message: "spec.backend.s3.bucket must be only a name: put a path in prefix"
+                          optionalOldSelf: true
+                          rule: >-
+                            oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                            self.matches('^[-.:_A-Za-z0-9]+$')
                       endpoint:
                         description: "`host`, `host:port` or a URL without a path. `http://` turns TLS off. Defaults to AWS S3."
                         maxLength: 512
@@ -959,11 +971,11 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - message: spec.maintenance.mover.cache.capacity must be a size such as 5Gi
-                          rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                          rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
                         - message: "spec.maintenance.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                          rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                          rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                         - message: "spec.maintenance.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                          rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                          rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                       inheritSecurityContextFrom:
                         description: Not supported.
                         type: object
@@ -1378,6 +1390,16 @@ spec:
                             maxLength: 128
                             minLength: 1
                             type: string
+                            x-kubernetes-validations:
+                            - message: >-
+                                spec.maintenance.schedule.full.cron must be a schedule such as '0 3 * *
+                                MON-FRI', '@daily' or '@every 6h'
+                              optionalOldSelf: true
+                              rule: >-
+                                oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                                self.matches('^ *@(hourly|daily|midnight|weekly|monthly|yearly|annually|every
+                                ([0-9]+([.][0-9]+)?(h|m|s|ms))+) *$') || size(self.findAll('[!-~]+')) == 5 &&
+                                self.matches('^[[:space:]\\pZ]*([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+[+]?([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?(,([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?)*[[:space:]\\pZ]*$') && !self.matches('(?i)tue-(mon)|wed-(mon|tue)|thu-(mon|tue|wed)|fri-(mon|tue|wed|thu)|sat-(mon|tue|wed|thu|fri)|feb-(jan)|mar-(jan|feb)|apr-(jan|feb|mar)|may-(jan|feb|mar|apr)|jun-(jan|feb|mar|apr|may)|jul-(jan|feb|mar|apr|may|jun)|aug-(jan|feb|mar|apr|may|jun|jul)|sep-(jan|feb|mar|apr|may|jun|jul|aug)|oct-(jan|feb|mar|apr|may|jun|jul|aug|sep)|nov-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct)|dec-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov)') && self.replace('-', '.').findAll('[0-9]+[.][0-9]\\b').all(r, double(int(double(r))) * 1.1 < double(r) + 0.001) && self.replace('-', '.').findAll('[0-9]+[.][0-9]{2}\\b').all(r, double(int(double(r))) * 1.01 < double(r) + 0.001)
                           jitter:
                             description: Maximum delay added to each run, such as `5m`.
                             maxLength: 32
@@ -1393,12 +1415,6 @@ spec:
                         - message: "spec.maintenance.schedule.full.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                           rule: "!has(self.timezone)"
                         - message: >-
-                            spec.maintenance.schedule.full.cron needs five fields (minute hour day month
-                            weekday) or a macro such as @daily
-                          rule: >-
-                            self.cron.matches('^(\\S+(
-                            +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
-                        - message: >-
                             spec.maintenance.schedule.full.jitter must be a duration of at most 24h, such
                             as 90s or 1h30m
                           rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
@@ -1411,6 +1427,16 @@ spec:
                             maxLength: 128
                             minLength: 1
                             type: string
+                            x-kubernetes-validations:
+                            - message: >-
+                                spec.maintenance.schedule.quick.cron must be a schedule such as '0 3 * *
+                                MON-FRI', '@daily' or '@every 6h'
+                              optionalOldSelf: true
+                              rule: >-
+                                oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                                self.matches('^ *@(hourly|daily|midnight|weekly|monthly|yearly|annually|every
+                                ([0-9]+([.][0-9]+)?(h|m|s|ms))+) *$') || size(self.findAll('[!-~]+')) == 5 &&
+                                self.matches('^[[:space:]\\pZ]*([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+[+]?([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?(,([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?)*[[:space:]\\pZ]*$') && !self.matches('(?i)tue-(mon)|wed-(mon|tue)|thu-(mon|tue|wed)|fri-(mon|tue|wed|thu)|sat-(mon|tue|wed|thu|fri)|feb-(jan)|mar-(jan|feb)|apr-(jan|feb|mar)|may-(jan|feb|mar|apr)|jun-(jan|feb|mar|apr|may)|jul-(jan|feb|mar|apr|may|jun)|aug-(jan|feb|mar|apr|may|jun|jul)|sep-(jan|feb|mar|apr|may|jun|jul|aug)|oct-(jan|feb|mar|apr|may|jun|jul|aug|sep)|nov-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct)|dec-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov)') && self.replace('-', '.').findAll('[0-9]+[.][0-9]\\b').all(r, double(int(double(r))) * 1.1 < double(r) + 0.001) && self.replace('-', '.').findAll('[0-9]+[.][0-9]{2}\\b').all(r, double(int(double(r))) * 1.01 < double(r) + 0.001)
                           jitter:
                             description: Maximum delay added to each run, such as `5m`.
                             maxLength: 32
@@ -1426,12 +1452,6 @@ spec:
                         - message: "spec.maintenance.schedule.quick.timezone is not supported by this release: set the schedule's timezone, which applies to both quick and full"
                           rule: "!has(self.timezone)"
                         - message: >-
-                            spec.maintenance.schedule.quick.cron needs five fields (minute hour day month
-                            weekday) or a macro such as @daily
-                          rule: >-
-                            self.cron.matches('^(\\S+(
-                            +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
-                        - message: >-
                             spec.maintenance.schedule.quick.jitter must be a duration of at most 24h, such
                             as 90s or 1h30m
                           rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
@@ -1441,6 +1461,15 @@ spec:
                         minLength: 1
                         nullable: true
                         type: string
+                        x-kubernetes-validations:
+                        - message: >-
+                            spec.maintenance.schedule.timezone must be a time zone such as Europe/Berlin or
+                            UTC
+                          optionalOldSelf: true
+                          rule: >-
+                            oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                            self.matches('^[A-Z][^:]*$') && self != 'Local' &&
+                            timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0
                     type: object
                   takeoverPolicy:
                     description: >-
@@ -1518,11 +1547,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: spec.moverDefaults.cache.capacity must be a size such as 5Gi
-                      rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                      rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
                     - message: "spec.moverDefaults.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                     - message: "spec.moverDefaults.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                   nodeSelector:
                     additionalProperties:
                       maxLength: 63
@@ -2122,6 +2151,13 @@ spec:
                     maxLength: 64
                     nullable: true
                     type: string
+                    x-kubernetes-validations:
+                    - message: spec.scheduleDefaults.timezone must be a time zone such as Europe/Berlin or UTC
+                      optionalOldSelf: true
+                      rule: >-
+                        oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                        self.matches('^[A-Z][^:]*$') && self != 'Local' &&
+                        timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0
                 type: object
                 x-kubernetes-validations:
                 - message: >-

@@ -179,11 +179,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
-                      rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                      rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
                     - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                     - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                   inheritSecurityContextFrom:
                     description: >-
                       Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit
@@ -690,13 +690,6 @@ spec:
                 description: How files are written. By default, the restore fails if the target is not empty.
                 nullable: true
                 properties:
-                  allowAttributeLoss:
-                    description: >-
-                      Let a rollback replace or delete files whose extended attributes or ACLs its
-                      safety backup cannot store. Only the Restores of `kubectl holdfast rollback` need
-                      this.
-                    nullable: true
-                    type: boolean
                   enableFileDeletion:
                     default: false
                     description: >-
@@ -1043,7 +1036,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: spec.target.pvc.capacity must be a size such as 5Gi
-                      rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                      rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
                     - message: "spec.target.pvc.accessModes must be writable: ReadWriteOnce, ReadWriteMany or ReadWriteOncePod"
                       rule: "!has(self.accessModes) || self.accessModes.all(m, m in ['ReadWriteOnce', 'ReadWriteMany', 'ReadWriteOncePod'])"
                   pvcRef:
@@ -1186,52 +1179,6 @@ spec:
                     description: Number of files that the restore deletes.
                     format: int64
                     type: integer
-                  lostAttributes:
-                    description: >-
-                      Files and directories that lose extended attributes or ACLs which a rollback's
-                      safety backup cannot store.
-                    nullable: true
-                    properties:
-                      count:
-                        default: 0
-                        description: Number of files.
-                        format: int64
-                        type: integer
-                      example:
-                        default: ""
-                        description: Path of one of them, possibly shortened.
-                        type: string
-                    type: object
-                  lostHardLinks:
-                    description: Files that lose hard links which a rollback's safety backup cannot store.
-                    nullable: true
-                    properties:
-                      count:
-                        default: 0
-                        description: Number of files.
-                        format: int64
-                        type: integer
-                      example:
-                        default: ""
-                        description: Path of one of them, possibly shortened.
-                        type: string
-                    type: object
-                  lostSpecialFiles:
-                    description: >-
-                      Named pipes and devices that are removed, and that a rollback's safety backup
-                      cannot store.
-                    nullable: true
-                    properties:
-                      count:
-                        default: 0
-                        description: Number of files.
-                        format: int64
-                        type: integer
-                      example:
-                        default: ""
-                        description: Path of one of them, possibly shortened.
-                        type: string
-                    type: object
                   replacedFiles:
                     default: 0
                     description: Minimum number of files that the restore overwrites.
@@ -1478,9 +1425,7 @@ spec:
                     nullable: true
                     type: string
                   omitted:
-                    description: >-
-                      What the backup did not store although the policy did not exclude it, such as
-                      hard links.
+                    description: What the backup did not store although the policy did not exclude it.
                     nullable: true
                     type: string
                   owners:

@@ -223,9 +223,7 @@ spec:
                 nullable: true
                 properties:
                   ignoreCacheDirs:
-                    description: >-
-                      Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's
-                      kopia policy (initially true), and to false for Restic.
+                    description: Exclude directories marked with `CACHEDIR.TAG`. Defaults to false.
                     nullable: true
                     type: boolean
                   ignoreIdenticalSnapshots:
@@ -241,6 +239,12 @@ spec:
                     maxItems: 100
                     nullable: true
                     type: array
+                    x-kubernetes-validations:
+                    - message: "spec.files.ignoreRules has a [ without a ]: write \\[ for the character itself"
+                      optionalOldSelf: true
+                      rule: >-
+                        oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self || self.all(r,
+                        r.matches('^(\\\\.|[^\\[\\\\]|\\[(\\\\.|[^\\]\\\\])*\\])*$'))
                 type: object
                 x-kubernetes-validations:
                 - message: "spec.files.ignoreRules: a pattern must not start with '!' or '#', or end with '\\'; list only the paths to exclude"
@@ -569,11 +573,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
-                      rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
+                      rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
                     - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                     - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^[1-9]([0-9]{0,5}M|[0-9]{0,2}G)i?$'))"
+                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                   inheritSecurityContextFrom:
                     description: >-
                       Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit
@@ -1435,7 +1439,9 @@ spec:
                 - message: "spec.upload.limitMb is not supported by this release: remove the field; kopia would stop and leave an incomplete backup"
                   rule: "!has(self.limitMb)"
               verification:
-                description: Scheduled checks that the backups are readable. Off by default.
+                description: >-
+                  Checks that the backups are readable. Defaults to a weekly quick check, which
+                  `{}` turns off.
                 nullable: true
                 properties:
                   deep:
@@ -1467,6 +1473,16 @@ spec:
                             maxLength: 128
                             minLength: 1
                             type: string
+                            x-kubernetes-validations:
+                            - message: >-
+                                spec.verification.deep.schedule.cron must be a schedule such as '0 3 * *
+                                MON-FRI', '@daily' or '@every 6h'
+                              optionalOldSelf: true
+                              rule: >-
+                                oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                                self.matches('^ *@(hourly|daily|midnight|weekly|monthly|yearly|annually|every
+                                ([0-9]+([.][0-9]+)?(h|m|s|ms))+) *$') || size(self.findAll('[!-~]+')) == 5 &&
+                                self.matches('^[[:space:]\\pZ]*([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+[+]?([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?(,([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?)*[[:space:]\\pZ]*$') && !self.matches('(?i)tue-(mon)|wed-(mon|tue)|thu-(mon|tue|wed)|fri-(mon|tue|wed|thu)|sat-(mon|tue|wed|thu|fri)|feb-(jan)|mar-(jan|feb)|apr-(jan|feb|mar)|may-(jan|feb|mar|apr)|jun-(jan|feb|mar|apr|may)|jul-(jan|feb|mar|apr|may|jun)|aug-(jan|feb|mar|apr|may|jun|jul)|sep-(jan|feb|mar|apr|may|jun|jul|aug)|oct-(jan|feb|mar|apr|may|jun|jul|aug|sep)|nov-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct)|dec-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov)') && self.replace('-', '.').findAll('[0-9]+[.][0-9]\\b').all(r, double(int(double(r))) * 1.1 < double(r) + 0.001) && self.replace('-', '.').findAll('[0-9]+[.][0-9]{2}\\b').all(r, double(int(double(r))) * 1.01 < double(r) + 0.001)
                           jitter:
                             description: Maximum delay added to each run, such as `5m`. At most 24h.
                             maxLength: 32
@@ -1477,6 +1493,15 @@ spec:
                             maxLength: 64
                             nullable: true
                             type: string
+                            x-kubernetes-validations:
+                            - message: >-
+                                spec.verification.deep.schedule.timezone must be a time zone such as
+                                Europe/Berlin or UTC
+                              optionalOldSelf: true
+                              rule: >-
+                                oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                                self.matches('^[A-Z][^:]*$') && self != 'Local' &&
+                                timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0
                         required:
                         - cron
                         type: object
@@ -1535,6 +1560,16 @@ spec:
                             maxLength: 128
                             minLength: 1
                             type: string
+                            x-kubernetes-validations:
+                            - message: >-
+                                spec.verification.quick.schedule.cron must be a schedule such as '0 3 * *
+                                MON-FRI', '@daily' or '@every 6h'
+                              optionalOldSelf: true
+                              rule: >-
+                                oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                                self.matches('^ *@(hourly|daily|midnight|weekly|monthly|yearly|annually|every
+                                ([0-9]+([.][0-9]+)?(h|m|s|ms))+) *$') || size(self.findAll('[!-~]+')) == 5 &&
+                                self.matches('^[[:space:]\\pZ]*([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+[+]?([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?(,([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?)*[[:space:]\\pZ]*$') && !self.matches('(?i)tue-(mon)|wed-(mon|tue)|thu-(mon|tue|wed)|fri-(mon|tue|wed|thu)|sat-(mon|tue|wed|thu|fri)|feb-(jan)|mar-(jan|feb)|apr-(jan|feb|mar)|may-(jan|feb|mar|apr)|jun-(jan|feb|mar|apr|may)|jul-(jan|feb|mar|apr|may|jun)|aug-(jan|feb|mar|apr|may|jun|jul)|sep-(jan|feb|mar|apr|may|jun|jul|aug)|oct-(jan|feb|mar|apr|may|jun|jul|aug|sep)|nov-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct)|dec-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov)') && self.replace('-', '.').findAll('[0-9]+[.][0-9]\\b').all(r, double(int(double(r))) * 1.1 < double(r) + 0.001) && self.replace('-', '.').findAll('[0-9]+[.][0-9]{2}\\b').all(r, double(int(double(r))) * 1.01 < double(r) + 0.001)
                           jitter:
                             description: Maximum delay added to each run, such as `5m`. At most 24h.
                             maxLength: 32
@@ -1545,6 +1580,15 @@ spec:
                             maxLength: 64
                             nullable: true
                             type: string
+                            x-kubernetes-validations:
+                            - message: >-
+                                spec.verification.quick.schedule.timezone must be a time zone such as
+                                Europe/Berlin or UTC
+                              optionalOldSelf: true
+                              rule: >-
+                                oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                                self.matches('^[A-Z][^:]*$') && self != 'Local' &&
+                                timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0
                         required:
                         - cron
                         type: object

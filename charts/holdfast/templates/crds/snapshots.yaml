@@ -1060,9 +1060,7 @@ spec:
                         type: integer
                     type: object
                   omitted:
-                    description: >-
-                      What the backup did not store although the policy did not exclude it, such as
-                      hard links.
+                    description: What the backup did not store although the policy did not exclude it.
                     nullable: true
                     type: string
                   owners:
@@ -1169,13 +1167,6 @@ spec:
                 description: Size and file counts of the backup.
                 nullable: true
                 properties:
-                  attributesOmitted:
-                    description: >-
-                      Number of files and directories whose extended attributes or ACLs the engine
-                      did not store.
-                    format: int64
-                    nullable: true
-                    type: integer
                   bytesNew:
                     description: >-
                       Stored bytes that the previous backup of the same source does not have, if the
@@ -1189,13 +1180,6 @@ spec:
                       log was excluded, so that the backup may be inconsistent.
                     nullable: true
                     type: string
-                  expandedBytes:
-                    description: >-
-                      The bytes that a restore needs, if they exceed the source volume only because
-                      hard links become copies.
-                    format: int64
-                    nullable: true
-                    type: integer
                   filesFailed:
                     default: 0
                     description: >-
@@ -1236,6 +1220,12 @@ spec:
                     description: Logical bytes of the source.
                     format: int64
                     type: integer
+                  unappliedIgnoreFiles:
+                    description: >-
+                      The first few `.kopiaignore` files whose rules the backup did not apply,
+                      comma-separated.
+                    nullable: true
+                    type: string
                 type: object
               timing:
                 description: Start and end of the backup.

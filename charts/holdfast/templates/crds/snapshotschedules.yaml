@@ -168,6 +168,16 @@ spec:
                     maxLength: 128
                     minLength: 1
                     type: string
+                    x-kubernetes-validations:
+                    - message: >-
+                        spec.schedule.cron must be a schedule such as '0 3 * * MON-FRI', '@daily' or
+                        '@every 6h'
+                      optionalOldSelf: true
+                      rule: >-
+                        oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                        self.matches('^ *@(hourly|daily|midnight|weekly|monthly|yearly|annually|every
+                        ([0-9]+([.][0-9]+)?(h|m|s|ms))+) *$') || size(self.findAll('[!-~]+')) == 5 &&
+                        self.matches('^[[:space:]\\pZ]*([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-5]?[0-9])(-0*([1-5]?[0-9]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*(1?[0-9]|2[0-3])(-0*(1?[0-9]|2[0-3]))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([12]?[1-9]|[1-3]0|31)(-0*([12]?[1-9]|[1-3]0|31))?|(?i:lw?|[0-9]+w))?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?(,([*?]|H([(][-0-9]+[)])?|0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec))(-0*([1-9]|1[0-2]|(?i:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)))?)?(/0*[1-9][0-9]*)?)*[[:space:]\\pZ]+[+]?([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?(,([*?]|H([(][-0-9]+[)])?|0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat))(-0*([0-7]|(?i:sun|mon|tue|wed|thu|fri|sat)))?)?(/0*[1-9][0-9]*)?(#[1-5]|#?[Ll])?)*[[:space:]\\pZ]*$') && !self.matches('(?i)tue-(mon)|wed-(mon|tue)|thu-(mon|tue|wed)|fri-(mon|tue|wed|thu)|sat-(mon|tue|wed|thu|fri)|feb-(jan)|mar-(jan|feb)|apr-(jan|feb|mar)|may-(jan|feb|mar|apr)|jun-(jan|feb|mar|apr|may)|jul-(jan|feb|mar|apr|may|jun)|aug-(jan|feb|mar|apr|may|jun|jul)|sep-(jan|feb|mar|apr|may|jun|jul|aug)|oct-(jan|feb|mar|apr|may|jun|jul|aug|sep)|nov-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct)|dec-(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov)') && self.replace('-', '.').findAll('[0-9]+[.][0-9]\\b').all(r, double(int(double(r))) * 1.1 < double(r) + 0.001) && self.replace('-', '.').findAll('[0-9]+[.][0-9]{2}\\b').all(r, double(int(double(r))) * 1.01 < double(r) + 0.001)
                   jitter:
                     description: >-
                       Maximum delay added to each run, such as `5m`. At most 24h. Defaults to the
@@ -199,16 +209,17 @@ spec:
                     maxLength: 64
                     nullable: true
                     type: string
+                    x-kubernetes-validations:
+                    - message: spec.schedule.timezone must be a time zone such as Europe/Berlin or UTC
+                      optionalOldSelf: true
+                      rule: >-
+                        oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self ||
+                        self.matches('^[A-Z][^:]*$') && self != 'Local' &&
+                        timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0
                 required:
                 - cron
                 type: object
                 x-kubernetes-validations:
-                - message: >-
-                    spec.schedule.cron needs five fields (minute hour day month weekday) or a macro
-                    such as @daily
-                  rule: >-
-                    self.cron.matches('^(\\S+(
-                    +\\S+){4}|@(hourly|daily|midnight|weekly|monthly|yearly|annually))$')
                 - message: spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m
                   rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
             required:
