@@ -123,7 +123,7 @@ types! {
     UNREACHABLE: "Unreachable", "Snapshot", None, None, "No repository object that the namespace may use is connected to the backup's storage, and the message says how to reconnect. False while restores read a replica or a read-only object instead.";
     STATUS_LOST: "StatusLost", "Snapshot", Some(true), None, "Another tool restored the object without its status, so the backup does not run.";
     PINNED: "Pinned", "Snapshot", Some(false), None, "The backup is pinned in the repository. Unknown while a pin Job runs, and absent if no pin was requested.";
-    SECURITY_CONTEXT_COMPATIBLE: "SecurityContextCompatible", "Snapshot", Some(false), None, "Only set to False, if the backup skipped unreadable files.";
+    SECURITY_CONTEXT_COMPATIBLE: "SecurityContextCompatible", "Snapshot", Some(false), None, "Only set to False, if the backup lacks unreadable or replaced files.";
     HOOKS_SUCCEEDED: "HooksSucceeded", "Snapshot", Some(false), None, "The policy's hooks succeeded.";
     CREDENTIALS_AVAILABLE: "CredentialsAvailable", "Snapshot", None, None, "The Secrets of the backup Job exist.";
     SOURCE_PVC_AVAILABLE: "SourcePvcAvailable", "Snapshot", None, None, "The source PVC exists, and the node has not refused to mount it.";

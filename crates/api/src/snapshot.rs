@@ -328,7 +328,8 @@ pub struct Stats {
     /// Files unchanged since the previous backup.
     #[serde(default)]
     pub files_unchanged: i64,
-    /// Files and directories that could not be read and are not in the backup, as the policy's `errorHandling` allows.
+    /// Files and directories that are not in the backup: unreadable ones, as the policy's `errorHandling` allows, and those
+    /// that the application replaced meanwhile.
     #[serde(default)]
     pub files_failed: i64,
     /// A restore into the volume was unfinished, so files may be missing or partly written. Only the safety backup of a

@@ -65,7 +65,7 @@ pub struct ErrorHandling {
 pub struct Upload {
     /// Chance, in percent, that a backup reads a file again although its size and modification time are
     /// unchanged. 100 reads every file. Unless this is 0, a backup also reads every file when it detects that a
-    /// database file changed without a new modification time.
+    /// file changed without a new modification time.
     #[schemars(range(min = 0, max = 100))]
     pub force_hash_percent: Option<u8>,
     /// Not supported yet.

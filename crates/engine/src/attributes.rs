@@ -69,6 +69,11 @@ pub(crate) fn has_default_acl(directory: &Path) -> bool {
     xattr::list_deref(directory).is_ok_and(|mut names| names.any(|name| name == DEFAULT_ACL))
 }
 
+/// Whether a directory's attribute can give its new entries an ACL.
+pub(crate) fn is_inheritable_acl(name: &OsStr) -> bool {
+    name == DEFAULT_ACL || name == NFS4_ACL
+}
+
 pub(crate) fn is_acl(name: &OsStr) -> bool {
     [ACCESS_ACL, DEFAULT_ACL, NFS4_ACL].iter().any(|acl| name == *acl)
 }

@@ -1412,8 +1412,8 @@ spec:
                     description: >-
                       Chance, in percent, that a backup reads a file again although its size and
                       modification time are unchanged. 100 reads every file. Unless this is 0, a backup
-                      also reads every file when it detects that a database file changed without a new
-                      modification time.
+                      also reads every file when it detects that a file changed without a new modification
+                      time.
                     maximum: 100.0
                     minimum: 0.0
                     nullable: true

@@ -1182,9 +1182,7 @@ spec:
                     type: string
                   filesFailed:
                     default: 0
-                    description: >-
-                      Files and directories that could not be read and are not in the backup, as the
-                      policy's `errorHandling` allows.
+                    description: "Files and directories that are not in the backup: unreadable ones, as the policy's `errorHandling` allows, and those that the application replaced meanwhile."
                     format: int64
                     type: integer
                   filesModified:

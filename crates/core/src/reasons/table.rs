@@ -205,7 +205,7 @@ reasons! {
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
         SourceUnreadable: Error, BackUpAsRoot, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
-        SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The backup omits unreadable files, as `errorHandling` allows. Retention never prefers it to a complete one.";
+        SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The backup omits unreadable files, as `errorHandling` allows, or files that the application replaced meanwhile. Retention never prefers it to a complete one.";
         WaitingForRestore: Warning, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";

@@ -222,8 +222,12 @@ impl Scan<'_> {
         let is_root = path == root;
 
         let mut records = metadata::Directory::new();
-        if is_root && let Ok(metadata) = root.metadata() {
-            self.record(OsString::new(), &root.join(""), &metadata, &mut records);
+        if let Ok(metadata) = path.metadata() {
+            self.record(OsString::new(), &path.join(""), &metadata, &mut records, false);
+        }
+        let passes_on_acl = metadata::passes_on_acl(&records);
+        if !is_root && !passes_on_acl {
+            records.clear();
         }
         let mut altered_names = HashSet::new();
         let mut entries = 0;
@@ -249,7 +253,7 @@ impl Scan<'_> {
                 found.ignore_files.push(display(root, &path));
             }
             if let Ok(metadata) = entry.metadata() {
-                self.record(entry.file_name(), &path, &metadata, &mut records);
+                self.record(entry.file_name(), &path, &metadata, &mut records, passes_on_acl);
                 if !is_system && !self.is_too_large(&metadata) {
                     found.survey.add(&path, &metadata, self.risk);
                 }
@@ -299,9 +303,16 @@ impl Scan<'_> {
         }
     }
 
-    fn record(&self, name: OsString, path: &Path, found: &Metadata, records: &mut metadata::Directory) {
+    fn record(
+        &self,
+        name: OsString,
+        path: &Path,
+        found: &Metadata,
+        records: &mut metadata::Directory,
+        always: bool,
+    ) {
         let record = Record::read(path, found, self.device);
-        if record.is_needed(&name) {
+        if always || record.is_needed(&name) {
             records.insert(name, record);
         }
     }

@@ -1,54 +1,79 @@
 //! Decides which records describe the entries that an application changed while kopia read a live volume.
 
-use super::records::{Record, Records, size_and_time};
+use super::records::{Record, Records, passes_on_acl, size_and_time, stored_name};
 use crate::backup::stored;
 use crate::files::Entry;
 use crate::source::Source;
 use crate::{EngineError, SnapshotInfo};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The paths under `root` whose records differ between two scans.
-pub(super) fn changed_paths(root: &Path, before: &Records, after: &Records) -> Vec<PathBuf> {
-    let directories: BTreeSet<_> = before.0.keys().chain(after.0.keys()).collect();
-    let mut paths = Vec::new();
-    for directory in directories
-        .into_iter()
-        .filter(|key| before.0.get(*key) != after.0.get(*key))
-    {
-        let [old, new] = [before, after].map(|records| records.get(Path::new(directory)));
-        let names = old.keys().chain(new.keys());
-        let changed = names.filter(|name| !name.is_empty() && old.get(*name) != new.get(*name));
-        paths.extend(changed.map(|name| root.join(directory).join(name)));
-    }
-    paths
-}
-
-/// The records from `before` the backup, with those of the `changed` paths replaced by what fits the `snapshot`.
+/// The records from `before` the backup, with those that differ `after` it replaced by what fits the `snapshot`.
 pub(super) fn amend(
     source: &dyn Source,
     snapshot: &SnapshotInfo,
     root: &Path,
     before: &Records,
-    changed: &[PathBuf],
+    after: &Records,
 ) -> Result<Records, EngineError> {
-    let device = root.metadata().map_or(0, |found| found.dev());
+    let all: BTreeSet<_> = before.0.keys().chain(after.0.keys()).collect();
     let mut directories = BTreeMap::new();
+    // The directory and the name of each changed entry, by the path that kopia would store.
+    let mut changed = HashMap::new();
 
-    for (path, entry) in stored::entries(source, snapshot, root, changed.iter().map(PathBuf::as_path))? {
-        let directory = path.parent().and_then(|parent| parent.strip_prefix(root).ok());
-        let (Some(directory), Ok(found), None) = (directory, path.symlink_metadata(), entry.special) else {
+    for directory in all
+        .into_iter()
+        .filter(|key| before.0.get(*key) != after.0.get(*key))
+    {
+        let [mut old, new] = [before, after].map(|records| records.get(Path::new(directory)));
+        for name in old
+            .keys()
+            .chain(new.keys())
+            .filter(|name| old.get(*name) != new.get(*name))
+        {
+            let path = PathBuf::from(stored_name(Path::new(directory).join(name).as_os_str()));
+            changed.extend((!name.is_empty()).then(|| (path, (Path::new(directory), name.clone()))));
+        }
+        // kopia has no entry for these.
+        for (name, record) in new
+            .into_iter()
+            .filter(|(name, record)| name.is_empty() || record.special.is_some())
+        {
+            old.entry(name).or_insert(record);
+        }
+        directories.insert(Path::new(directory), old);
+    }
+
+    let device = root.metadata().map_or(0, |found| found.dev());
+    let as_stored = SnapshotInfo {
+        tags: BTreeMap::new(),
+        ..snapshot.clone()
+    };
+    for (stored, entry) in stored::entries(
+        source,
+        &as_stored,
+        Path::new(""),
+        changed.keys().map(PathBuf::as_path),
+    )? {
+        let (directory, name) = &changed[stored];
+        let path = root.join(directory).join(name);
+        let (Ok(found), Some(records)) = (path.symlink_metadata(), directories.get_mut(directory)) else {
             continue;
         };
-        let records = directories
-            .entry(directory)
-            .or_insert_with(|| before.get(directory));
 
-        let has_contents = || stored::have_contents(source, &[(path, entry.clone())]).unwrap_or(false);
-        let now = Record::read(path, &found, device);
-        let record = choose(records.remove(&entry.name), now, &entry, has_contents);
-        records.insert(entry.name, record);
+        let now = Record::read(&path, &found, device);
+        let has_contents = || stored::have_contents(source, &[(&path, entry.clone())]).unwrap_or(false);
+        let record = match records.remove(name) {
+            // No entry had this name before, so this is a new one that has changed since kopia read it.
+            None if (entry.is_directory() || passes_on_acl(records))
+                && is_written_after(&entry, now.created) =>
+            {
+                fitted(now, &entry)
+            }
+            earlier => choose(earlier, now, &entry, has_contents),
+        };
+        records.insert(name.clone(), record);
     }
 
     let mut amended = before.clone();
@@ -58,13 +83,19 @@ pub(super) fn amend(
     Ok(amended)
 }
 
-/// The record for the `entry` that kopia stored after the `earlier` record was read, and before `now`.
-fn choose(earlier: Option<Record>, now: Record, entry: &Entry, has_contents: impl Fn() -> bool) -> Record {
-    let (_, modified) = size_and_time(entry);
-    let fitted = |record| Record {
+fn is_written_after(entry: &Entry, time: Option<i128>) -> bool {
+    time.is_some_and(|time| time <= size_and_time(entry).1)
+}
+
+fn fitted(record: Record, entry: &Entry) -> Record {
+    Record {
         size_and_time: Some(size_and_time(entry)),
         ..record
-    };
+    }
+}
+
+/// The record for the `entry` that kopia stored after the `earlier` record was read, and before `now`.
+fn choose(earlier: Option<Record>, now: Record, entry: &Entry, has_contents: impl Fn() -> bool) -> Record {
     let is_same = |earlier: &Record| {
         (earlier.inode, earlier.created) == (now.inode, now.created)
             // An application that saves by renaming can replace a file any number of times.
@@ -75,8 +106,7 @@ fn choose(earlier: Option<Record>, now: Record, entry: &Entry, has_contents: imp
     let fits_both = now.describes(entry) && earlier.as_ref().is_some_and(|earlier| earlier.describes(entry));
 
     match earlier {
-        Some(earlier) if is_same(&earlier) => fitted(earlier),
-        None if entry.is_directory() && now.created.is_some_and(|created| created <= modified) => fitted(now),
+        Some(earlier) if is_same(&earlier) => fitted(earlier, entry),
         _ if now.describes(entry)
             && if entry.is_file() {
                 has_contents()

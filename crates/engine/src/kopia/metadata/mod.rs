@@ -10,7 +10,7 @@ use super::{Connection, backup};
 use crate::files::{Entry, FileKind, Reader};
 use crate::{BackupRequest, Damage, EngineError, ErrorClass, SnapshotInfo, SourceId, TAG_METADATA};
 use holdfast_protocol::ids::SnapshotId;
-pub(super) use records::{Directory, Record, Records, stored_name};
+pub(super) use records::{Directory, Record, Records, passes_on_acl, stored_name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io::{self, Read as _};
@@ -193,20 +193,11 @@ impl Connection {
         if before.0.is_empty() || parent.is_some_and(is_like) {
             return Ok(None);
         }
-        let changed = scan().map_or_else(Vec::new, |after| {
-            amend::changed_paths(&request.read_from, before, &after)
-        });
-        if changed.is_empty() {
+        let Some(after) = scan().filter(|after| after != before) else {
             return Ok(None);
-        }
+        };
 
-        let amended = amend::amend(
-            &self.open_reader()?,
-            created,
-            &request.read_from,
-            before,
-            &changed,
-        )?;
+        let amended = amend::amend(&self.open_reader()?, created, &request.read_from, before, &after)?;
         if amended == *before {
             return Ok(None);
         }

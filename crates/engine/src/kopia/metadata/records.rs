@@ -76,8 +76,7 @@ impl Record {
             .iter()
             .any(|attribute| attributes::is_acl(&attribute.name))
         {
-            // The entry may have had an ACL too, without which its mode would admit the users that the ACL denied.
-            entry.info.access.mode &= OWNER_ALL;
+            restrict_to_owner(entry);
         }
     }
 
@@ -100,6 +99,11 @@ impl Record {
     }
 }
 
+/// For an entry whose ACL is unknown. Its mode alone would admit the users that the ACL denied.
+fn restrict_to_owner(entry: &mut Entry) {
+    entry.info.access.mode &= OWNER_ALL;
+}
+
 pub(super) fn size_and_time(entry: &Entry) -> (u64, i128) {
     let size = if entry.is_file() { entry.size } else { 0 };
     (size, entry.info.modified.unwrap_or_default().as_nanosecond())
@@ -113,8 +117,19 @@ pub(in crate::kopia) fn stored_name(name: &OsStr) -> String {
         .collect()
 }
 
-/// The records of one directory's entries, by name. The volume's root has the empty name in its own directory.
+/// The records of one directory's entries, by name. The volume's root, and a directory that [`passes_on_acl`], also has
+/// its own record under the empty name.
 pub(in crate::kopia) type Directory = BTreeMap<OsString, Record>;
+
+/// Whether new entries of the directory inherit an ACL. Every entry then has a record, so that one without a record is
+/// known to be newer than the scan.
+pub(in crate::kopia) fn passes_on_acl(records: &Directory) -> bool {
+    let mut own = records
+        .get(OsStr::new(""))
+        .into_iter()
+        .flat_map(|own| &own.attributes);
+    own.any(|attribute| attributes::is_inheritable_acl(&attribute.name))
+}
 
 /// The records of a volume, by the relative path of their directory. Each directory stays encoded, which saves memory.
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
@@ -168,8 +183,10 @@ impl Records {
     /// Completes the `entries` that kopia has stored for `directory`. The records are untrusted, so none displaces an entry
     /// or adds one that would fail a restore.
     pub(in crate::kopia) fn complete(&self, directory: &Path, entries: &mut Vec<Entry>) {
-        let records = self.get(directory).into_iter();
+        let records = self.get(directory);
+        let passes_on_acl = passes_on_acl(&records);
         let mut records: HashMap<OsString, _> = records
+            .into_iter()
             .map(|(name, record)| (stored_name(&name).into(), (name, record)))
             .collect();
 
@@ -178,6 +195,8 @@ impl Records {
                 entry.name.clone_from(name);
                 record.clone().attach(entry);
                 record.special = None;
+            } else if passes_on_acl {
+                restrict_to_owner(entry);
             }
         }
         let special_files = records

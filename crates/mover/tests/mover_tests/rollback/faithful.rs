@@ -254,11 +254,30 @@ fn file_that_is_replaced_after_kopia_has_read_it_gets_nothing_of_the_new_file() 
 #[ignore = "needs kopia"]
 fn files_that_grow_or_appear_during_a_backup_keep_their_acls() {
     let fixture = fixture();
-    let changes =
-        "echo more >> a; mkdir shared/new; echo new > shared/new/file; mv shared/inherits shared/moved";
+    let changes = "echo more >> a; mkdir shared/new; echo new > shared/new/file; mv shared/inherits shared/moved; mv sub renamed; mv caf* shared";
     let taken = back_up_while(&fixture, changes, ":");
     assert_exact(&fixture, &taken);
     succeeded(verify(&fixture, 0));
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn entries_that_no_scan_saw_admit_only_their_owner() {
+    let fixture = fixture();
+    let before =
+        "echo x > shared/upload.part; mkdir shared/new; echo x > shared/new/upload.part; echo x > shared/log";
+    let after = "mv shared/upload.part shared/upload; mv shared/new/upload.part shared/new/upload; echo x >> shared/log";
+    restore_anew(&fixture, &back_up_while(&fixture, before, after));
+
+    let mode = |name: &str| fixture.path(name).metadata().unwrap().mode() & 0o777;
+    assert_eq!(mode("target/shared/upload.part"), 0o600);
+    assert_eq!(mode("target/shared/new/upload.part"), 0o600);
+    for kept in ["new", "log"] {
+        assert!(
+            all_properties(&fixture.path("target/shared").join(kept)).contains("posix_acl_access"),
+            "{kept}"
+        );
+    }
 }
 
 #[test]
