@@ -17,13 +17,15 @@ pub(super) const TAG_CHANGES: &str = "holdfast-changes";
 const MAX_FILES: usize = 50_000;
 /// This many bytes are compared even if they are the whole volume.
 const SMALL_BYTES: u64 = 256 << 20;
+/// This many files are compared whatever their size, unless the root has a new ctime too.
+const FEW_FILES: usize = 100;
 
 /// What a backup tells the next one.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Record {
     /// The earliest ctime of a change that the backup's scan has not seen.
-    since: Timestamp,
+    pub(super) since: Timestamp,
     /// A digest of the paths and inodes of all directories.
     directories: u64,
     /// When a backup last read every file.
@@ -74,6 +76,8 @@ pub(crate) struct Changes {
     maybe_renamed: Vec<PathBuf>,
     /// [`Record::directories`] of all directories, and of those that are older than the parent.
     digests: (u64, u64),
+    /// `fsGroup` and a file copy renew the ctime of the volume's root, which an edit of a disk image does not.
+    pub(super) is_root_touched: bool,
     /// The latest ctime.
     pub(super) newest: Option<Timestamp>,
     pub(super) names: Names,
@@ -119,7 +123,8 @@ impl Changes {
 
     /// Whether comparing `files` costs about as much as reading a large volume.
     pub(super) fn are_most(&self, files: &Files) -> bool {
-        files.count > self.total / 2 && (files.bytes > SMALL_BYTES || !files.is_complete())
+        let is_large = files.bytes > SMALL_BYTES && (files.count > FEW_FILES || self.is_root_touched);
+        files.count > self.total / 2 && (is_large || !files.is_complete())
     }
 
     /// The files without a new ctime in the directories that may have been renamed.

@@ -54,7 +54,7 @@ impl Directory {
     }
 }
 
-/// The rules of the [`IGNORE_FILE`] in `root`. `None` unless that is readable text in the volume, and within the limits.
+/// The rules of the [`IGNORE_FILE`] in `root`. `None` unless that is readable text in the volume, valid and within the limits.
 pub(crate) fn file_rules(root: &Path) -> Option<Vec<String>> {
     let path = root.join(IGNORE_FILE).canonicalize().ok()?;
     path.strip_prefix(root.canonicalize().ok()?).ok()?;
@@ -71,8 +71,28 @@ pub(crate) fn file_rules(root: &Path) -> Option<Vec<String>> {
         .filter(|line| !line.starts_with('#'))
         .map(str::trim_start);
     let rules: Vec<_> = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
-    (length as u64 <= MAX_FILE_BYTES && rules.len() <= MAX_FILE_RULES && !text.contains('\0'))
-        .then_some(rules)
+    let is_small = length as u64 <= MAX_FILE_BYTES && rules.len() <= MAX_FILE_RULES;
+    (is_small && rules.iter().all(|rule| is_valid(rule))).then_some(rules)
+}
+
+/// Whether kopia can parse a rule (`internal/wcmatch`). One that it cannot parse would fail every backup.
+fn is_valid(rule: &str) -> bool {
+    const CLASSES: &str = "alnum alpha ascii blank cntrl digit graph lower print punct space upper xdigit";
+
+    let rule = rule.strip_suffix('/').unwrap_or(rule).to_owned();
+    let rule = CLASSES
+        .split(' ')
+        .fold(rule, |rule, class| rule.replace(&format!("[[:{class}:]"), "["));
+    let mut is_in_brackets = false;
+    let mut characters = rule.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' if characters.next().is_none() => return false,
+            '[' | ']' => is_in_brackets = character == '[',
+            _ => {}
+        }
+    }
+    !is_in_brackets && !rule.contains("[:") && !rule.contains('\0')
 }
 
 /// Appends the [`file_rules`] to those of a request, unless it is for a safety backup.
@@ -124,7 +144,18 @@ mod tests {
 
         assert!(rules_of(&b"a\n".repeat(MAX_FILE_RULES))?.is_some());
         let (many, long) = (b"a\n".repeat(MAX_FILE_RULES + 1), b"a".repeat((64 << 10) + 1));
-        for unusable in [&many[..], &long, b"a\0", b"caf\xe9"] {
+        assert!(rules_of(b"\\[a\\]\n[[:digit:]]\n[a-c]/\na\\ ")?.is_some());
+        for unusable in [
+            &many[..],
+            &long,
+            b"a\0",
+            b"caf\xe9",
+            b"a[",
+            b"dir\\",
+            b"dir\\/",
+            b"[[:foo:]]",
+            b"[a\\]",
+        ] {
             assert_eq!(rules_of(unusable)?, None);
         }
         Ok(())

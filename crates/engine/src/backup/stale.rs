@@ -115,6 +115,8 @@ pub(crate) fn check(
         Risk::NoFile => None,
         Risk::AnyFile => Some("the previous backup is unfinished, or from another tool or release".into()),
         Risk::SomeFiles { parent, record, .. } => {
+            let root = request.read_from.metadata();
+            changes.is_root_touched = root.is_ok_and(|root| changed(&root) >= Some(record.since));
             let mut paths = std::mem::take(&mut changes.recent.paths);
             let mut postponed = record.postponed;
             for files in [&changes.moved(record), &changes.touched] {

@@ -325,7 +325,7 @@ impl Attribute {
             Self::Xattr(name) => format!("extended attribute {name}"),
             Self::Special => "special file".to_owned(),
             Self::OlderEntry => "older entry with the same name".to_owned(),
-            Self::Lost => "all ACLs, attributes and hard links, which are damaged in the backup".to_owned(),
+            Self::Lost => "ACLs, attributes, links and special files: damaged in the backup".to_owned(),
         }
     }
 }

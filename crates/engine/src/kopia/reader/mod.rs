@@ -12,7 +12,7 @@ mod through_kopia;
 use super::entry::parse_listing;
 use super::metadata::{Records, Stored};
 use super::{Connection, output};
-use crate::files::{DirectoryVisitor, Entry, Reader, failed, keep_newest_entries};
+use crate::files::{DirectoryVisitor, Entry, MAX_NAME_BYTES, Reader, failed, keep_newest_entries};
 use crate::restore::copy_contents;
 use crate::source::{Capabilities, Chunk, ChunkVisitor, LocatedChunk, PackRange, Source, UnreadablePacks};
 use crate::{EngineError, RestoreOptions, SnapshotInfo, TAG_METADATA};
@@ -21,7 +21,9 @@ pub(super) use direct::Direct;
 use holdfast_kopia_format::{Index, Location, ObjectId, parse_chunk_list, read_objects};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::io::Write;
+use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 use std::sync::Arc;
 pub(super) use storage::object_key;
@@ -125,6 +127,18 @@ fn object_of(entry: &Entry) -> Result<ObjectId, EngineError> {
     parse_id(metadata::parts(entry).next().unwrap_or_default())
 }
 
+/// kopia stores three bytes for each that is not UTF-8. Without the real name, the result could be too long to restore.
+fn shorten_name(entry: &mut Entry) {
+    if let Some(name) = entry.name.to_str().filter(|name| name.len() > MAX_NAME_BYTES) {
+        // No stored name has this byte, so the result is unique.
+        let parts: Vec<_> = name
+            .split(char::REPLACEMENT_CHARACTER)
+            .map(str::as_bytes)
+            .collect();
+        entry.name = OsString::from_vec(parts.join(&0xff));
+    }
+}
+
 fn chunk(id: ObjectId, length: u64) -> Chunk {
     Chunk {
         id: id.to_string().into_bytes().into(),
@@ -188,8 +202,9 @@ impl Source for KopiaSource<'_> {
             .collect();
         for (index, listing) in self.read_metadata(&ids).enumerate() {
             let entries = parse_listing(&listing?).map_err(EngineError::invalid)?;
-            let mut entries = entries.into_iter().map(Entry::from).collect();
+            let mut entries: Vec<_> = entries.into_iter().map(Entry::from).collect();
             self.add_metadata(directories[index], &mut entries)?;
+            entries.iter_mut().for_each(shorten_name);
             visit(index, entries)?;
         }
 

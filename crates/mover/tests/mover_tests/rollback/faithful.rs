@@ -284,6 +284,11 @@ fn entries_that_no_scan_saw_admit_only_their_owner() {
 #[ignore = "needs kopia"]
 fn lost_metadata_is_damage_that_does_not_keep_a_user_from_the_contents() {
     let fixture = fixture();
+    fs::write(
+        fixture.path("source").join(OsStr::from_bytes(&[0xe9; 200])),
+        "long name",
+    )
+    .unwrap();
     take(&fixture, live(&fixture, "first"));
     let packs = walk(&fixture.path("repository/p"));
     setxattr(fixture.path("source/a"), "user.new", b"x", XattrFlags::empty()).unwrap();

@@ -22,6 +22,7 @@ on_both_engines! {
     small_volume_with_new_ctimes_is_compared, "slow, needs kopia";
     new_entries_cause_no_comparison, "slow, needs kopia";
     large_volume_with_new_ctimes_is_read_only_around_a_rollback: "slow", "slow, needs kopia";
+    edit_of_the_only_large_file_is_not_postponed: "slow", "slow, needs kopia";
     volume_whose_files_are_being_replaced_is_backed_up, "slow, needs kopia";
     live_btrfs_backup_has_every_replaced_file_or_is_partial: "slow, needs btrfs", "slow, needs kopia, btrfs";
 }
@@ -87,7 +88,8 @@ fn write(fixture: &Fixture, name: &str, contents: &str) {
 
 /// Gives every file a new ctime, as `fsGroup` does.
 fn touch_all(fixture: &Fixture) {
-    for path in crate::privileged::walk(&fixture.path("source")) {
+    let root = fixture.path("source");
+    for path in crate::privileged::walk(&root).into_iter().chain([root]) {
         fs::set_permissions(&path, path.metadata().unwrap().permissions()).unwrap();
     }
 }
@@ -157,6 +159,19 @@ fn new_entries_cause_no_comparison(fixture: &Fixture) {
     let second = back_up(fixture, "second");
     assert!(!second.stderr.contains("comparing"), "{}", second.stderr);
     assert_eq!(second.taken()[0].files_unchanged, 2);
+}
+
+fn edit_of_the_only_large_file_is_not_postponed(fixture: &Fixture) {
+    fs::remove_dir_all(fixture.path("source/sub")).unwrap();
+    fs::remove_file(fixture.path("source/a")).unwrap();
+    enlarge(fixture);
+    let image = fixture.path("source/large");
+    set_time(&image);
+    back_up(fixture, "first");
+
+    std::io::Write::write_all(&mut File::options().write(true).open(&image).unwrap(), b"new").unwrap();
+    set_time(&image);
+    assert_eq!(back_up(fixture, "second").taken()[0].files_unchanged, 0);
 }
 
 fn large_volume_with_new_ctimes_is_read_only_around_a_rollback(fixture: &Fixture) {
