@@ -7,9 +7,10 @@ use anyhow::Result;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::{CopyMethod, PolicyIdentity, Retention};
 use holdfast_api::protection::{RecordedProtection, RecordedSchedule};
+use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::shared::{DeletionPolicy, RepositoryRef};
 use holdfast_api::verification::Verification;
-use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, names};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, manifest, names};
 use holdfast_cache::retention::{SAFETY_BACKUP_RETENTION, keep};
 use holdfast_core::retention::{Completed, retain};
 use holdfast_core::schedule::zone_name;
@@ -464,13 +465,24 @@ pub fn schedule_names(policy: &str) -> impl Iterator<Item = String> {
     std::iter::once(policy.to_owned()).chain((2..).map(move |number| format!("{policy}-{number}")))
 }
 
-/// The schedule `name`, which runs the policy at the recorded times.
+/// The schedule `name`, which runs the policy at the recorded times, or nightly if the CRD refuses those.
 pub fn new_schedule(
     namespace: &str,
     policy: &str,
     name: String,
     recorded: &RecordedSchedule,
 ) -> SnapshotSchedule {
+    let mut new = schedule::nightly(namespace, policy);
+    new.metadata.name = Some(name);
+    new.spec.schedule.suspend = recorded.suspend;
+    if let Some(times) = valid_times(recorded) {
+        new.spec.schedule = times;
+    }
+    new
+}
+
+/// An earlier version may have recorded times that could never run.
+fn valid_times(recorded: &RecordedSchedule) -> Option<ScheduleTimes> {
     let RecordedSchedule {
         cron,
         timezone,
@@ -479,14 +491,16 @@ pub fn new_schedule(
         managed_by: _, // Read by the callers.
     } = recorded.clone();
 
-    let mut new = schedule::nightly(namespace, policy);
-    new.metadata.name = Some(name);
+    let mut new = schedule::nightly("any", "any");
     let times = &mut new.spec.schedule;
     times.cron = cron;
     times.timezone = timezone.map(|name| zone_name(&name).unwrap_or(name));
     times.jitter = jitter;
     times.suspend = suspend;
-    new
+    let violations = manifest::violations(&serde_json::json!(new));
+    violations
+        .is_ok_and(|all| all.is_empty())
+        .then_some(new.spec.schedule)
 }
 
 /// Formats a policy's recorded settings for the plan, as indented lines and without defaults. `method` is the copy method
@@ -557,6 +571,11 @@ pub fn describe_schedule(schedule: &RecordedSchedule) -> String {
     let mut details = vec![schedule.timezone.clone().unwrap_or_else(|| "UTC".to_owned())];
     details.extend(schedule.suspend.then(|| "suspended".to_owned()));
     details.extend(schedule.managed_by.map(|tool| format!("left to {}", tool.name())));
+    details.extend(
+        valid_times(schedule)
+            .is_none()
+            .then(|| "invalid, so it runs nightly".to_owned()),
+    );
     let when = schedule::describe_schedule(&schedule.cron);
     format!("Schedule: {when} ({})", details.join(", "))
 }
@@ -571,4 +590,25 @@ fn describe_user(record: &RecordedProtection) -> Option<String> {
         return Some("User: root, only if you allow it".to_owned());
     }
     Some(format!("User: {}", record.user.as_ref()?.own.user()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recorded_times_that_the_crd_refuses_become_the_default() {
+        for (cron, is_valid) in [("0 3 * * MON-FRI", true), ("0 3 * * FRI-MON", false)] {
+            let recorded = RecordedSchedule {
+                cron: cron.to_owned(),
+                suspend: true,
+                ..RecordedSchedule::default()
+            };
+            let times = new_schedule("shop", "wiki", "wiki".to_owned(), &recorded)
+                .spec
+                .schedule;
+            assert_eq!((times.cron == cron, times.suspend), (is_valid, true));
+            assert_eq!(describe_schedule(&recorded).contains("invalid"), !is_valid);
+        }
+    }
 }

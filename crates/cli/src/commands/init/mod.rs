@@ -16,7 +16,7 @@ mod unused_password;
 mod url;
 mod volume;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -174,13 +174,18 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     {
         volume::check_released(connection, pvc).await?;
     }
+    let mut new_file = None;
     if let Some(password) = &plan.generated_password {
+        let is_first = saved_password::read(&plan.wanted.spec, &connection.namespace).is_none();
         let saved = saved_password::save(&plan.wanted.spec, &connection.namespace, password);
+        if is_first {
+            new_file = saved.as_ref().ok().cloned();
+        }
         flags.say(&messages::saved_password(saved))?;
     }
 
     let repository = Box::pin(plan.apply(connection, &target, flags)).await?;
-    report(connection, &target, args, repository).await
+    report(connection, &target, args, repository, new_file.as_deref()).await
 }
 
 /// The objects that `init` writes.
@@ -354,14 +359,16 @@ async fn report(
     target: &Target,
     args: &Args,
     mut repository: Repository,
+    new_file: Option<&Path>,
 ) -> Result<String> {
     let flags = &args.flags;
     // The user may interrupt the wait, but some PVCs are bound only by the Job that connects.
     let pvc = repository.spec.backend.storage().pvc_name().map(str::to_owned);
     let retain = async || volume::retain(connection, pvc.as_deref(), flags).await.is_some();
-    let mut is_retained = retain().await;
+    // In a recovery, the PVC may be a new one that has only the name of the repository's.
+    let mut is_retained = !(args.existing && flags.wait) && retain().await;
     if flags.wait {
-        repository = wait_until_listed(connection, target, args, repository).await?;
+        repository = wait_until_listed(connection, target, args, repository, new_file).await?;
         is_retained = is_retained || retain().await;
     }
 
@@ -398,11 +405,13 @@ async fn report(
 }
 
 /// Waits until the repository is connected and has listed its backups. Fails with the remedy if it cannot connect.
+/// `new_file` has the password that this command has saved first for the location.
 async fn wait_until_listed(
     connection: &Connection,
     target: &Target,
     args: &Args,
     repository: Repository,
+    new_file: Option<&Path>,
 ) -> Result<Repository> {
     let deadline = args.flags.deadline();
     let mut repository = target
@@ -413,6 +422,13 @@ async fn wait_until_listed(
     }
 
     if !is_ready(&repository) {
+        // A later `init` would take that file for the repository's password.
+        let is_wrong =
+            !has_connected(&repository) && runs::has_reason(&repository, &[Reason::InvalidPassword]);
+        if is_wrong && new_file.is_some_and(|file| std::fs::remove_file(file).is_ok()) {
+            args.flags
+                .say("Removed the saved password, because it does not open this repository.\n")?;
+        }
         // The quotas only refine the remedy, so a failed list must not replace the repository's error.
         let quotas = objects::list(connection, Some(&connection.namespace), None)
             .await

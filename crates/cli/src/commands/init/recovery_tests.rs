@@ -179,6 +179,31 @@ async fn corrected_location_ends_with_a_saved_password() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn generated_password_that_does_not_open_the_repository_is_not_kept() {
+    let env = start().await;
+    env.ok(INIT).await;
+    let before = saved();
+
+    let env = with_keys(env.replace_cluster().await);
+    env.set_fault(Op::Connect, Fault::Fail(FailureClass::InvalidPassword, "invalid"));
+    let other = "init s3://bucket/other --name other --credentials-secret keys";
+    env.run(other).await.assert_has("Removed the saved password");
+    assert_eq!(env.run(INIT).await.code, 1);
+    assert_eq!(saved(), before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_pvc_of_a_recovery_is_not_retained() {
+    let env = start().await;
+    add_pvc(&env, "shop/vault");
+    let output = run_with_file(&env, "init pvc://vault --existing", b"secret").await;
+    assert!(
+        !output.assert_has("no repository").text.contains("Retain"),
+        "{output}"
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn password_is_saved_before_its_secret_is_created() {
     let env = start().await;
     env.forbid("create", "secrets");
