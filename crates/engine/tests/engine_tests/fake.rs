@@ -83,7 +83,7 @@ impl FakeKopia {
         fake.responses("repository-status", &[recorded("status")]);
         fake.responses(
             "policy-show",
-            &[policy(r#"{"retention":{"keepLatest":2147483647}}"#)],
+            &[policy(r#"{"retention":{"keepLatest":2147483647},"files":{"ignoreCacheDirs":false,"ignoreDotFiles":["."]}}"#)],
         );
         fake.responses("policy-list", &[success("[]")]);
         fake

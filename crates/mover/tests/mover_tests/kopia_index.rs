@@ -65,7 +65,7 @@ fn backup_with_a_persistent_cache_downloads_only_new_index_blobs() {
     let downloads_of_backup = |uid| {
         index_downloads(&bucket, || {
             let log = back_up_with_cache(&bucket, fixture.item_of_copy(uid)).stderr;
-            assert!(log.contains("comparing 2 recently written files"), "{log}");
+            assert!(log.contains("comparing 2 files"), "{log}");
             assert!(
                 !log.contains("reading every file") && !log.contains("through kopia"),
                 "{log}"

@@ -64,13 +64,11 @@ pub(super) fn amend(
 
         let now = Record::read(&path, &found, device);
         let has_contents = || stored::have_contents(source, &[(&path, entry.clone())]).unwrap_or(false);
+        let is_written_since = now.created.is_some_and(|time| time <= size_and_time(&entry).1);
+        let is_new = is_written_since && (entry.is_directory() || passes_on_acl(records));
         let record = match records.remove(name) {
-            // No entry had this name before, so this is a new one that has changed since kopia read it.
-            None if (entry.is_directory() || passes_on_acl(records))
-                && is_written_after(&entry, now.created) =>
-            {
-                fitted(now, &entry)
-            }
+            // No entry had this name before, so kopia has read this one, even if it has changed since.
+            None if is_new => fitted(now, &entry),
             earlier => choose(earlier, now, &entry, has_contents),
         };
         records.insert(name.clone(), record);
@@ -81,10 +79,6 @@ pub(super) fn amend(
         amended.insert(directory, &records);
     }
     Ok(amended)
-}
-
-fn is_written_after(entry: &Entry, time: Option<i128>) -> bool {
-    time.is_some_and(|time| time <= size_and_time(entry).1)
 }
 
 fn fitted(record: Record, entry: &Entry) -> Record {
@@ -104,19 +98,19 @@ fn choose(earlier: Option<Record>, now: Record, entry: &Entry, has_contents: imp
 
     // A replacement can have the size and time of the entry that it replaces.
     let fits_both = now.describes(entry) && earlier.as_ref().is_some_and(|earlier| earlier.describes(entry));
+    let is_confirmed = || {
+        if entry.is_file() {
+            has_contents()
+        } else {
+            !fits_both
+        }
+    };
 
     match earlier {
         Some(earlier) if is_same(&earlier) => fitted(earlier, entry),
-        _ if now.describes(entry)
-            && if entry.is_file() {
-                has_contents()
-            } else {
-                !fits_both
-            } =>
-        {
-            now
-        }
+        _ if now.describes(entry) && is_confirmed() => now,
         Some(earlier) if earlier.describes(entry) && (entry.is_file() || !fits_both) => earlier,
+        // Such a record describes no entry, and restricts this one if either candidate has an ACL.
         earlier => Record {
             size_and_time: None,
             attributes: earlier

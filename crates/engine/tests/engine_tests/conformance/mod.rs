@@ -200,7 +200,9 @@ pub fn listing_matches_backup_result(engine: &dyn Engine) {
         assert_eq!(info.source, request.source);
         assert_eq!(info.cluster, Some(request.cluster));
         assert_eq!(info.snapshot_uid, Some(request.snapshot_uid));
-        assert_eq!(info.tags, request.tags);
+        let mut tags = info.tags.clone();
+        tags.remove(holdfast_engine::TAG_METADATA);
+        assert_eq!(tags, request.tags);
         assert!(before <= info.start && info.start <= info.end.unwrap() && info.end.unwrap() <= after);
         assert_eq!(info.sizes.unwrap().size_bytes, 1500);
     }
