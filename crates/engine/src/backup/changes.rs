@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 pub(super) const TAG_CHANGES: &str = "holdfast-changes";
 /// The most files that a backup compares for one reason, which bounds its memory.
 const MAX_FILES: usize = 50_000;
-/// This many bytes are compared even if they are the whole volume.
+/// Up to this total size, files with a new ctime are compared with the previous backup even if they are the whole volume.
 const SMALL_BYTES: u64 = 256 << 20;
-/// This many files are compared whatever their size, unless the root has a new ctime too.
+/// Up to this number, such files are compared whatever their size, unless the volume's root has a new ctime too.
 const FEW_FILES: usize = 100;
 
 /// What a backup tells the next one.
@@ -67,7 +67,7 @@ impl Files {
 /// What a scan has found out about changes.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// The files that changed shortly before the parent's copy.
+    /// The files that changed shortly before the CSI snapshot or clone that the previous backup read.
     pub(super) recent: Files,
     /// The files with a new ctime, among the `total` that an engine might skip.
     pub(crate) touched: Files,

@@ -64,8 +64,9 @@ impl SourceCheck<'_> {
         Ok(())
     }
 
-    /// Fails if kopia would store the entry's name like one of the `altered_names` in its directory. kopia itself would
-    /// then restore only one of the two, possibly through the other if that is a symlink.
+    /// Fails if two names in a directory become equal when kopia replaces the bytes that are not UTF-8. `altered_names` has
+    /// the directory's names so far, after that replacement. The kopia CLI would restore only one of the two entries, or
+    /// write one through the other if that is a symlink.
     pub(super) fn check_unique(
         &self,
         path: &Path,

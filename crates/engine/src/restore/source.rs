@@ -115,7 +115,7 @@ pub(crate) struct Layout {
     /// The owner and mode of the volume's root, if the snapshot records them.
     pub(crate) root_access: Option<OwnerAndMode>,
     pub(crate) coverage: Coverage,
-    /// Whether the snapshot has hard links and extended attributes, including ACLs, if its volume had any.
+    /// Whether the backup records hard links, extended attributes and ACLs. If so, a file without them really had none.
     pub(crate) stores_attributes: bool,
     /// Whether it had them, but they are damaged.
     pub(crate) is_metadata_lost: bool,

@@ -31,7 +31,7 @@ fn finding(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Finding> {
     Some(finding.with([kubectl::edit(&object, "")]))
 }
 
-/// Explains why `rule` probably excludes nothing from a volume that containers have at the paths `mounts`.
+/// Explains why `rule` probably excludes nothing. `mounts` are the volume's mount paths in containers.
 pub fn mistake(rule: &str, mounts: &[String]) -> Option<String> {
     let is_below = |mount: &String| rule.starts_with(&format!("{}/", mount.trim_end_matches('/')));
     let advice = if rule.split('/').any(|part| part == "." || part == "..") {

@@ -77,7 +77,7 @@ pub(super) fn is_shared(one: &SnapshotInfo, other: &SnapshotInfo) -> bool {
     named_by([one]) == named_by([other])
 }
 
-/// The object IDs of the metadata that the `backups` name.
+/// The kopia object IDs of the metadata files that the tags of these `backups` refer to.
 pub(super) fn named_by<'a>(backups: impl IntoIterator<Item = &'a SnapshotInfo>) -> BTreeSet<String> {
     backups
         .into_iter()

@@ -22,8 +22,8 @@ const MAX_SHARED_RANGES: usize = 1 << 20;
 
 /// Returns how many bytes of the selected files are in consecutive all-zero chunks, which a restore writes as holes.
 ///
-/// A file with several hard links counts once. `links` has the target volume's hard links, for a backup that records
-/// none. This function downloads the lists of chunks, but no file contents.
+/// A file with several hard links counts once. If the backup does not record hard links, `links` supplies those of the
+/// target volume. This function downloads the lists of chunks, but no file contents.
 ///
 /// # Errors
 /// If the repository is unreachable, or a directory cannot be read.
