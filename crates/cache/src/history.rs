@@ -11,8 +11,8 @@ use crate::keys::ObjectKey;
 use crate::retention;
 use crate::views::SnapshotView;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{DeletedSnapshot, SnapshotPolicy};
-use holdfast_core::history::{Backup, History, Origin, Provenance, Sizes};
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions};
+use holdfast_core::history::{Backup, Flaw, History, Origin, Provenance, Sizes, is_future};
 use holdfast_core::retention::ended;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -73,17 +73,19 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
     let series = view
         .source()
         .map(|source| series_of(&source.username, &source.path));
+    let corrected = view.corrected_time(now);
 
     Some(Backup {
         name: view.name_any(),
         id: view.snapshot_id()?.to_owned(),
         series: series.unwrap_or_default(),
-        started_at: view.started_at(),
+        started_at: corrected.unwrap_or(view.started_at()),
         ended_at: retention::ended_at(view, now).unwrap_or(view.started_at()),
-        data_time: view.status.as_ref()?.data_time,
+        data_time: view.status.as_ref()?.data_time.filter(|_| corrected.is_none()),
         bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
         origin: view.backup_origin(),
         provenance: view.provenance(),
+        flaw: view.flaw(now),
     })
 }
 
@@ -94,18 +96,30 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
 pub fn deleted_backup(deleted: &DeletedSnapshot, now: Timestamp) -> Option<Backup> {
     let binned = &deleted.spec.snapshot;
     let stats = binned.stats.as_ref();
+    let started_at = deleted.start_if_usable()?;
+    let seen_at = deleted.ended_at().min(binned.deleted_at);
+    let is_misdated = is_future(started_at, seen_at);
+    let has_changed_database = stats.is_some_and(|stats| stats.changed_database.is_some());
 
     Some(Backup {
         name: deleted.name_any(),
         id: binned.id.clone(),
         series: series_of(&binned.identity.username, &binned.identity.source_path),
-        started_at: deleted.start_if_usable()?,
+        started_at: if is_misdated { seen_at } else { started_at },
         ended_at: ended::known(deleted.ended_at(), now),
-        data_time: binned.data_time,
+        data_time: binned.data_time.filter(|_| !is_misdated),
         bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
         origin: Origin::ThisCluster,
         provenance: binned.provenance.as_deref().and_then(Provenance::parse),
+        flaw: Flaw::of(is_misdated, has_changed_database, binned.provenance.as_deref()),
     })
+}
+
+/// Like [`SnapshotView::is_doubtful`], for a backup in the recycle bin.
+#[must_use]
+pub fn is_deleted_doubtful(entry: &DeletedSnapshot, accepts_inconsistency: bool, now: Timestamp) -> bool {
+    let flaw = deleted_backup(entry, now).and_then(|backup| backup.flaw);
+    flaw.is_some_and(|flaw| flaw.counts(accepts_inconsistency))
 }
 
 fn series_of(username: &str, path: &str) -> String {
@@ -128,6 +142,49 @@ impl SnapshotView {
     #[must_use]
     pub fn provenance(&self) -> Option<Provenance> {
         Provenance::parse(self.status.as_ref()?.provenance.as_ref()?)
+    }
+
+    /// The time from which the backup counts, if its date was in the future when Holdfast first saw it.
+    #[must_use]
+    pub fn corrected_time(&self, now: Timestamp) -> Option<Timestamp> {
+        let status = self.status.as_ref()?;
+        let timing = status.timing.as_ref()?;
+        let seen_at = if status.discovered.is_some() {
+            self.creation_timestamp().map(|time| time.0)
+        } else {
+            // The operator limits the end to its own clock when it records a result or a deletion.
+            let ready =
+                conditions::get(&status.conditions, conditions::READY).filter(|it| it.status == "True");
+            ready
+                .map(|it| it.last_transition_time.0)
+                .into_iter()
+                .chain(timing.end_time)
+                .min()
+        };
+
+        let seen_at = seen_at.unwrap_or(now);
+        let requested_at = || self.provenance().and_then(|record| record.requested_at);
+        is_future(timing.start_time?, seen_at)
+            .then(|| requested_at().map_or(seen_at, |time| time.min(seen_at)))
+    }
+
+    /// The backup's flaw, regardless of the labels of its PVC. A safety backup has none.
+    #[must_use]
+    pub fn flaw(&self, now: Timestamp) -> Option<Flaw> {
+        let status = self.status.as_ref().filter(|_| !self.is_safety_backup())?;
+        let has_changed = status.stats.iter().any(|stats| stats.changed_database.is_some());
+        Flaw::of(
+            self.corrected_time(now).is_some(),
+            has_changed,
+            status.provenance.as_deref(),
+        )
+    }
+
+    /// Whether the backup is not good. `accepts_inconsistency` is that of its [`PvcState`].
+    #[must_use]
+    pub fn is_doubtful(&self, accepts_inconsistency: bool, now: Timestamp) -> bool {
+        self.flaw(now)
+            .is_some_and(|flaw| flaw.counts(accepts_inconsistency))
     }
 
     /// Whether a pod restarted between the backup's hooks.

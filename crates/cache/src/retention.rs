@@ -155,14 +155,16 @@ pub fn unique_id_of(group: &str) -> RepositoryId {
     group.split('|').nth(1).unwrap_or_default().into()
 }
 
-/// The end time, clamped to when the result was recorded in case the node's clock was ahead.
+/// The end time, clamped to when the result was recorded in case the node's clock was ahead. A misdated backup has its
+/// [corrected time](SnapshotView::corrected_time).
 #[must_use]
 pub fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
     let status = view.status.as_ref()?;
     let recorded = conditions::get(&status.conditions, conditions::READY)
         .filter(|ready| ready.status == "True" && ready.reason == Reason::SnapshotCreated)
         .map_or(now, |ready| ready.last_transition_time.0.min(now));
-    Some(ended::known(status.timing.as_ref()?.end_time?, recorded))
+    let ended_at = ended::known(status.timing.as_ref()?.end_time?, recorded);
+    Some(view.corrected_time(now).unwrap_or(ended_at))
 }
 
 /// Whether the Snapshot is a safety backup that ended less than [`SAFETY_BACKUP_RETENTION`] ago.

@@ -6,6 +6,7 @@
 
 pub mod choice;
 mod exempt;
+mod flaw;
 mod lineages;
 mod origin;
 mod provenance;
@@ -14,6 +15,7 @@ mod record;
 mod runs;
 
 pub use exempt::Exemptions;
+pub use flaw::{Flaw, is_future};
 pub use origin::Origin;
 pub use provenance::{Lineage, Provenance, Restored};
 pub use pvc::{Entry, PvcHistory, Request, State};
@@ -24,7 +26,7 @@ use jiff::{SignedDuration, Timestamp};
 use lineages::{GivenUp, Grouped, LineageBackups};
 use std::collections::BTreeMap;
 
-/// A usable backup: one that can be restored, and is neither a safety backup nor possibly inconsistent.
+/// A usable backup: one that can be restored, and is neither a safety backup nor of an application that restarted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Backup {
     /// The name of the Snapshot.
@@ -42,6 +44,8 @@ pub struct Backup {
     pub origin: Origin,
     /// `None` if another tool took the backup.
     pub provenance: Option<Provenance>,
+    /// `None` if the backup is good. A misdated backup has the time from which it counts in place of its own times.
+    pub flaw: Option<Flaw>,
 }
 
 impl Backup {

@@ -74,6 +74,10 @@ pub struct Provenance {
     pub policy: Option<String>,
     /// For a backup: a digest of the policy's `spec.files`. Backups with the same digest exclude the same files.
     pub files_digest: Option<String>,
+    /// For a backup: when the operator requested it, which dates it if the node's clock was ahead.
+    pub requested_at: Option<Timestamp>,
+    /// For a backup: the UID of the PVC on which a user has accepted inconsistent databases.
+    pub inconsistency_accepted_on: Option<String>,
 }
 
 impl Provenance {
@@ -88,6 +92,7 @@ impl Provenance {
         let mut ids = self.uids().chain(lineage_ids).chain(self.given_up.keys());
         ids.all(|id| is_uid(id))
             && self.given_up.len() <= MAX_GIVEN_UP
+            && self.inconsistency_accepted_on.as_deref().is_none_or(is_uid)
             && self.files_digest.as_deref().is_none_or(is_uid)
             && self.policy.as_deref().is_none_or(is_policy_name)
     }

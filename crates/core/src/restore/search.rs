@@ -149,6 +149,7 @@ fn history_of(candidates: &[&Candidate], wanted: &SnapshotQuery, cluster: &str) 
         bytes: candidate.size_bytes,
         origin: candidate.origin(wanted, cluster),
         provenance: candidate.provenance.clone(),
+        flaw: None,
     });
     History::of_listing(backups.collect())
 }
