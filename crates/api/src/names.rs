@@ -210,9 +210,12 @@ pub const SCHEDULED_BACKUPS: &str = "kopiur.home-operations.com/scheduled-backup
 /// Annotation on a PVC or one of its Snapshots: the user accepts that the PVC lacks the data of the backups that started
 /// before this time, RFC 3339 (`docs/design/health.md#acceptance`).
 pub const LOSS_ACCEPTED: &str = "kopiur.home-operations.com/loss-accepted";
+/// Annotation on a PVC's last Snapshot: the operator has set [`LOSS_ACCEPTED`] by itself, and not for a user.
+pub const LOSS_EXPECTED: &str = "kopiur.home-operations.com/loss-expected";
 /// Followed by a namespace, an annotation on a ClusterRepository: [`LOSS_ACCEPTED`] for every PVC of that namespace.
 pub const NAMESPACE_LOSS_ACCEPTED_PREFIX: &str = "loss-accepted.kopiur.home-operations.com/";
-/// Label on a PVC: `"true"` means that a much smaller backup is no error. Backups record labels, so it survives a recovery.
+/// Label on a PVC: `"true"` means that a much smaller backup is no error. Later PVCs of that name inherit it, unless they
+/// have another value. On a Snapshot, the value is the UID of the PVC, whose next backup has yet to record the label.
 pub const SIZE_VARIES_LABEL: &str = "kopiur.home-operations.com/size-varies";
 
 /// The key and value of the annotation that keeps Argo CD from deleting an object.

@@ -549,16 +549,13 @@ pub struct RetentionStatus {
     pub recently_pruned_manual_snapshots: Vec<PrunedName>,
     /// The rules with which retention last ran to completion. A prune is routine if these would make it too.
     pub applied_rules: Option<Retention>,
-    /// Recent backup sizes of each source, from which retention detects that a source shrank.
+    /// Recent backup sizes of each source, and the backups that are kept because it lost data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sizes: Vec<SourceSizes>,
-    /// IDs of the backups that are kept because their PVC has lost their data.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(with = "Vec<String>")]
-    pub exempt_backups: Vec<SnapshotId>,
 }
 
 /// Recent backup sizes of one lineage of a source in one repository.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSizes {
@@ -569,9 +566,11 @@ pub struct SourceSizes {
     /// The last ten backups, oldest first, including pruned ones.
     #[serde(default)]
     pub recent: Vec<BackupSize>,
-    /// The backups that retention keeps because a later one was much smaller. Some may have no Snapshot.
+    /// The backups that retention keeps because the source lost their data. Some may have no Snapshot.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exempt: Vec<BackupSize>,
+    /// End of the newest backup whose exemption has expired.
+    pub expired_through: Option<Timestamp>,
 }
 
 impl SourceSizes {
@@ -596,8 +595,15 @@ pub struct BackupSize {
     pub bytes: i64,
     /// For an exempt backup, the end of the last backup before the drop in size.
     pub dropped_after: Option<Timestamp>,
-    /// For an exempt backup, since when later backups have been at least half its size.
+    /// For an exempt backup, since when the source has had its data back.
     pub recovered_at: Option<Timestamp>,
+    /// A user has accepted the loss, so the backup stays until it is deleted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepted: bool,
+    /// If the loss was expected, when the exemption ends.
+    pub expires_at: Option<Timestamp>,
+    /// Since when an exempt backup has had no Snapshot.
+    pub missing_since: Option<Timestamp>,
 }
 
 /// A Snapshot that was pruned.

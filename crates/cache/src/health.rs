@@ -55,7 +55,10 @@ impl PvcState {
             is_block: pvc.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block"),
             volume: Volume {
                 created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
-                size_varies: has_flag(pvc, names::SIZE_VARIES_LABEL),
+                size_varies: pvc
+                    .labels()
+                    .get(names::SIZE_VARIES_LABEL)
+                    .map(|value| value == "true"),
                 provenance: provenance::of(pvc, None),
             },
             accepted_before: accepted_before(&pvc.metadata),

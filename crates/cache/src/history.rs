@@ -11,8 +11,8 @@ use crate::keys::ObjectKey;
 use crate::retention;
 use crate::views::SnapshotView;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions};
-use holdfast_core::history::{Backup, Flaw, History, Origin, Provenance, Sizes, is_future};
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions, names};
+use holdfast_core::history::{Backup, Flaw, History, Origin, Provenance, Sizes, is_future, is_uid};
 use holdfast_core::retention::ended;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -63,7 +63,10 @@ fn sizes_in_policy<'a>(
         .into_iter()
         .find(|policy| ObjectKey::of(*policy) == key)?;
 
-    Some(retention::stored_sizes(policy, &retention::group(view)?))
+    Some(retention::stored_sizes(
+        retention::sizes_of(policy),
+        &retention::group(view)?,
+    ))
 }
 
 /// Converts a Snapshot, whether or not it [is usable](SnapshotView::is_usable). `None` if it has stored no backup.
@@ -85,6 +88,7 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
         bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
         origin: view.backup_origin(),
         provenance: view.provenance(),
+        is_loss_expected: view.annotation(names::LOSS_EXPECTED).is_some(),
         flaw: view.flaw(now),
     })
 }
@@ -111,6 +115,7 @@ pub fn deleted_backup(deleted: &DeletedSnapshot, now: Timestamp) -> Option<Backu
         bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
         origin: Origin::ThisCluster,
         provenance: binned.provenance.as_deref().and_then(Provenance::parse),
+        is_loss_expected: false,
         flaw: Flaw::of(is_misdated, has_changed_database, binned.provenance.as_deref()),
     })
 }
@@ -141,7 +146,10 @@ impl SnapshotView {
     /// The value of `status.provenance`, if it is valid.
     #[must_use]
     pub fn provenance(&self) -> Option<Provenance> {
-        Provenance::parse(self.status.as_ref()?.provenance.as_ref()?)
+        let mut record = Provenance::parse(self.status.as_ref()?.provenance.as_ref()?)?;
+        let label = self.label(names::SIZE_VARIES_LABEL).filter(|uid| is_uid(uid));
+        record.size_varies_on = label.map(str::to_owned).or(record.size_varies_on);
+        Some(record)
     }
 
     /// The time from which the backup counts, if its date was in the future when Holdfast first saw it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
-use holdfast_cache::retention::{backup_interval, charged, counts, is_recent_safety_backup, keep};
+use holdfast_cache::retention::{backup_interval, counts, is_recent_safety_backup};
 use holdfast_quota_core::admission::Quota;
 use holdfast_quota_core::snapshots::LimitUsage;
 use holdfast_quota_core::snapshots::verdict::{Backup, Source};
@@ -178,7 +178,8 @@ impl Limit {
         }
 
         let mut by_source = BTreeMap::<_, Vec<_>>::new();
-        for snapshot in snapshots {
+        let snapshots: Vec<_> = snapshots.into_iter().collect();
+        for &snapshot in &snapshots {
             if snapshot.metadata.namespace.as_ref() == Some(&self.namespace)
                 && let Ok(view) = snapshots::view_of(snapshot)
                 && (counts(&view) && !is_recent_safety_backup(&view, now) || view.unmanaged().is_some())
@@ -195,14 +196,12 @@ impl Limit {
         let mut sources = Vec::new();
         for (policy, pvcs, schedules) in policies {
             let interval = backup_interval(schedules);
+            let (input, _) = super::retention::input(policy, snapshots.iter().copied(), &[], now);
             for repository in policy.spec.repository_refs() {
                 for pvc in &pvcs {
                     let views =
                         by_source.remove(&(Some(policy.name_any()), Some(pvc), Some(&repository.name)));
-                    let backups = views
-                        .iter()
-                        .flatten()
-                        .filter_map(|view| charged(policy, view, now));
+                    let backups = views.iter().flatten().filter_map(|view| input.charged(view));
                     let source = Source {
                         backups: backups
                             .map(|completed| Backup {
@@ -212,7 +211,7 @@ impl Limit {
                                 is_last_good: false,
                             })
                             .collect(),
-                        keep: policy.spec.retention.as_ref().map(keep),
+                        keep: input.keep,
                         interval: (!policy.spec.suspend).then_some(interval),
                         unfinished: 0,
                     };

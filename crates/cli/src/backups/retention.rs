@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use holdfast_api::policy::Retention;
 use holdfast_api::{Snapshot, SnapshotPolicy};
+use holdfast_cache::health::PvcState;
 use holdfast_cache::keys::ObjectKey;
-pub use holdfast_cache::retention::SAFETY_BACKUP_RETENTION;
-use holdfast_cache::retention::{counted, is_recent_safety_backup, keep};
-use holdfast_core::retention::{KeepReason, retain};
+use holdfast_cache::retention::{Facts, Input};
+use holdfast_cache::views::SnapshotView;
+use holdfast_core::retention::KeepReason;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde::Serialize;
 
-use crate::backups::snapshots::view_of;
+use crate::backups::snapshots::{self, view_of};
 
 /// What retention does with one Snapshot.
 #[derive(Debug, Serialize)]
@@ -22,7 +24,17 @@ pub struct RetentionOutcome {
     pub pvc: Option<String>,
     pub ended_at: Timestamp,
     /// The rules and exemptions that keep the Snapshot, such as `keepDaily`. Empty if it is pruned.
-    pub kept_by: Vec<&'static str>,
+    pub kept_by: BTreeSet<KeepReason>,
+}
+
+impl RetentionOutcome {
+    /// The [short names](short_name) of what keeps the Snapshot.
+    pub fn reasons(&self) -> Vec<String> {
+        self.kept_by
+            .iter()
+            .map(|reason| short_name(reason.word()))
+            .collect()
+    }
 }
 
 /// A rule as `protect --keep` spells it: `daily` for `keepDaily`. The name of an exemption is unchanged.
@@ -40,47 +52,58 @@ pub fn describe(retention: &Retention) -> String {
     rules.collect::<Vec<_>>().join(", ")
 }
 
-/// Applies `spec.retention` to those of `snapshots` that the policy's retention considers. The result is ordered by
-/// source, newest first.
+/// Retention's input for the policy, and the Snapshots in it. `snapshots` and `pvcs` can include any others.
+pub fn input<'a>(
+    policy: &SnapshotPolicy,
+    snapshots: impl IntoIterator<Item = &'a Snapshot>,
+    pvcs: &[PersistentVolumeClaim],
+    now: Timestamp,
+) -> (Input, Vec<Arc<SnapshotView>>) {
+    let key = ObjectKey::of(policy);
+    let views: Vec<_> = snapshots
+        .into_iter()
+        .filter(|s| {
+            s.metadata.namespace == policy.metadata.namespace && snapshots::policy(s) == Some(&key.name)
+        })
+        .filter_map(|snapshot| view_of(snapshot).ok().map(Arc::new))
+        .collect();
+
+    let pvc = |name: &str| {
+        let mut own = pvcs
+            .iter()
+            .filter(|pvc| pvc.metadata.namespace == policy.metadata.namespace);
+        let pvc = own.find(|pvc| pvc.metadata.name.as_deref() == Some(name))?;
+        pvc.metadata
+            .deletion_timestamp
+            .is_none()
+            .then(|| Arc::new(PvcState::of(pvc)))
+    };
+    (Input::new(Facts::of(policy, &views), pvc, now), views)
+}
+
+/// Applies `spec.retention` to the [`input`]. The result is ordered by source, newest first.
 ///
 /// The operator may prune later than this predicts, for example while the policy is suspended.
 pub fn preview<'a>(
     policy: &SnapshotPolicy,
     snapshots: impl IntoIterator<Item = &'a Snapshot>,
+    pvcs: &[PersistentVolumeClaim],
     now: Timestamp,
 ) -> Vec<RetentionOutcome> {
-    let key = Some(ObjectKey::of(policy));
-    let views: Vec<_> = snapshots
-        .into_iter()
-        .filter(|snapshot| snapshot.metadata.namespace == policy.metadata.namespace)
-        .filter_map(|snapshot| view_of(snapshot).ok())
-        .filter(|view| view.policy() == key)
-        .map(Arc::new)
-        .collect();
+    let (mut input, views) = input(policy, snapshots, pvcs, now);
     let by_uid: BTreeMap<_, _> = views.iter().map(|view| (view.uid(), view)).collect();
+    input
+        .backups
+        .sort_by(|a, b| a.group.cmp(&b.group).then(b.ended_at.cmp(&a.ended_at)));
+    let mut retained = input.retain();
 
-    let status = policy.status.iter().flat_map(|status| &status.retention);
-    let exempt: BTreeSet<_> = status.flat_map(|status| &status.exempt_backups).collect();
-
-    let mut backups = counted(&views, now);
-    backups.sort_by(|a, b| a.group.cmp(&b.group).then(b.ended_at.cmp(&a.ended_at)));
-    let mut retained = retain(&backups, policy.spec.retention.as_ref().map(keep).as_ref());
-
-    let outcomes = backups.iter().map(|backup| {
+    let outcomes = input.backups.iter().map(|backup| {
         let view = by_uid[backup.uid.as_str()];
-        let mut reasons = retained.why.remove(&backup.uid).unwrap_or_default();
-        if is_recent_safety_backup(view, now) {
-            reasons.insert(KeepReason::SafetyBackup);
-        }
-        if exempt.contains(&backup.id) {
-            reasons.insert(KeepReason::EarlierData);
-        }
-
         RetentionOutcome {
             snapshot: view.key().name,
             pvc: view.recorded_pvc().map(str::to_owned),
             ended_at: backup.ended_at,
-            kept_by: reasons.into_iter().map(KeepReason::word).collect(),
+            kept_by: retained.why.remove(&backup.uid).unwrap_or_default(),
         }
     });
     outcomes.collect()

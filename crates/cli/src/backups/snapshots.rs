@@ -205,11 +205,6 @@ pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
     snapshot.annotations().contains_key(names::SAFETY_BACKUP)
 }
 
-/// Whether a pin exempts the backup from retention, or will do so once a policy adopts the backup.
-pub fn is_pinned(snapshot: &Snapshot) -> bool {
-    snapshot.spec.pin || snapshot.status.iter().any(|status| status.pinned == Some(true))
-}
-
 /// Whether the backup is of a volume whose restore was unfinished.
 pub fn is_incomplete(snapshot: &Snapshot) -> bool {
     let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());

@@ -50,7 +50,8 @@ pub struct Args {
     /// A PVC, or a workload, a policy or a deleted namespace as KIND/NAME.
     #[arg(value_name = "PVC|KIND/NAME", required = true)]
     objects: Vec<String>,
-    /// Also accept every later drop in the PVC's size. Re-creating the PVC is still an error.
+    /// Also accept every later drop in size, even of a re-created PVC. Keeps the backups from before a loss for only 30
+    /// days. Re-creating the PVC is still an error.
     #[arg(long)]
     always: bool,
     /// Accept only that a database changes during the PVC's backups, now and later. A loss stays open.
@@ -315,6 +316,12 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     let read = async || Observed::read(connection, name).await;
     let observed = wait_for("reported the state of the PVC", read, Observed::is_up_to_date).await?;
 
+    // The operator keeps the backups of an accepted loss for good, unless it has already seen this label.
+    let always = match &observed.pvc {
+        Some(pvc) if args.always => accept_always(connection, &observed, pvc).await?,
+        Some(_) | None => String::new(),
+    };
+
     let mut text = String::new();
     if let Some(value) = observed.acceptance() {
         // A user who only wants to end the warning must not give up data.
@@ -337,11 +344,9 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
         text += &describe_remains(connection, &observed).await?;
     }
 
+    text += &always;
     if let Some(pvc) = &observed.pvc {
-        if args.always {
-            let effect = "may vary in size. A much smaller backup is no longer an error";
-            text += &label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
-        } else if observed.acceptance().is_none() && !args.loss {
+        if observed.acceptance().is_none() && !args.loss && !args.always {
             text += &accept_lack_of_backups(connection, &observed, pvc).await?;
         }
 
@@ -356,6 +361,28 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     } else {
         Ok(text)
     }
+}
+
+/// Also labels the newest Snapshot, because the PVC may be deleted before a backup has recorded its label.
+async fn accept_always(
+    connection: &Connection,
+    observed: &Observed,
+    pvc: &PersistentVolumeClaim,
+) -> Result<String> {
+    let effect = "may vary in size. A much smaller backup is no longer an error, and the backups from before a loss \
+                  stay for only 30 days";
+    let text = label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
+
+    let usable = observed.backups().filter(|backup| snapshots::is_usable(backup));
+    if let Some(newest) = usable.max_by_key(|backup| snapshots::started(backup)) {
+        let patch = MergePatch::of(newest, |newest| {
+            newest
+                .labels_mut()
+                .insert(names::SIZE_VARIES_LABEL.to_owned(), pvc.uid().unwrap_or_default());
+        });
+        objects::patch::<Snapshot>(connection, &newest.name_any(), &patch, RequestMode::Persist).await?;
+    }
+    Ok(text)
 }
 
 /// Ends the warning about a changed database, also for later backups. A label on the PVC outlasts its policy.
@@ -461,7 +488,7 @@ async fn describe_remains(connection: &Connection, before: &Observed) -> Result<
         }
     }
 
-    // Retention exempts the last backup before an accepted loss for as long as it has room.
+    // Retention exempts the last backup before an accepted loss.
     let exempt = before
         .health
         .iter()

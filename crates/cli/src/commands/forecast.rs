@@ -4,10 +4,9 @@
 use anyhow::{Result, bail};
 use holdfast_api::Snapshot;
 use holdfast_api::policy::Retention;
-use jiff::Timestamp;
 use serde_json::json;
 
-use crate::backups::retention;
+use crate::backups::retention::{self, RetentionOutcome};
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -82,13 +81,20 @@ pub async fn run(connection: &Connection, Command::Retention(args): &Command) ->
         bail!("the policy would be invalid and prune nothing: {violation}");
     }
 
-    let snapshots = objects::list(connection, Some(&connection.namespace), None).await?;
-    render(&target, &snapshots, args.output, clock::now())
+    let snapshots: Vec<Snapshot> = objects::list(connection, Some(&connection.namespace), None).await?;
+    // Without the PVCs, the preview lacks only the acceptances since the last backup.
+    let pvcs = objects::list(connection, Some(&connection.namespace), None).await;
+    let outcomes = retention::preview(
+        &target.policy,
+        &snapshots,
+        &pvcs.unwrap_or_default(),
+        clock::now(),
+    );
+    render(&target, outcomes, args.output)
 }
 
-fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: Timestamp) -> Result<String> {
+fn render(target: &SelectedPolicy, mut outcomes: Vec<RetentionOutcome>, output: Output) -> Result<String> {
     let policy = &target.policy;
-    let mut outcomes = retention::preview(policy, snapshots, now);
     outcomes.retain(|outcome| target.selects(outcome.pvc.as_deref()));
     let pruned = outcomes
         .iter()
@@ -103,12 +109,7 @@ fn render(target: &SelectedPolicy, snapshots: &[Snapshot], output: Output, now: 
     }
 
     let rows = outcomes.into_iter().map(|outcome| {
-        let reasons: Vec<_> = outcome
-            .kept_by
-            .iter()
-            .copied()
-            .map(retention::short_name)
-            .collect();
+        let reasons = outcome.reasons();
         let verdict = if outcome.kept_by.is_empty() {
             "pruned"
         } else {
@@ -146,12 +147,11 @@ mod tests {
     fn preview_names_the_rule_or_exemption_that_keeps_each_snapshot() {
         let mut policy = policy();
         policy.spec.retention = serde_json::from_value(json!({ "keepLatest": 1, "keepDaily": 2 })).unwrap();
-        policy.status =
-            serde_json::from_value(json!({ "retention": { "exemptBackups": ["id-s27"] } })).unwrap();
         let snapshots: Vec<_> = (24..=31)
             .map(|day| {
                 snapshot(&format!("s{day}"), |s| {
                     s["status"]["timing"]["endTime"] = json!(format!("2025-12-{day}T02:00:00Z"));
+                    s["status"]["stats"]["sizeBytes"] = json!(if day > 27 { 1 } else { 1000 });
                     match day {
                         24 => s["spec"]["policyRef"]["name"] = json!("other"),
                         25 | 28 => s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true"),
@@ -161,6 +161,13 @@ mod tests {
                 })
             })
             .collect();
+        let render = |target: &SelectedPolicy, snapshots: &[Snapshot], output, now| {
+            render(
+                target,
+                retention::preview(&target.policy, snapshots, &[], now),
+                output,
+            )
+        };
         let mut target = SelectedPolicy { policy, pvcs: None };
         assert_eq!(
             lines(&render(&target, &snapshots, Output::Table, now()).unwrap()),

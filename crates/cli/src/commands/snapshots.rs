@@ -8,11 +8,13 @@ use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
 use holdfast_cache::history::LiveObjects;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
+use holdfast_core::retention::KeepReason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::backups::catalog::incomplete_lists;
 use crate::backups::history::{self, Records};
+use crate::backups::retention;
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
     changed_database, cluster, data_time, is_incomplete, is_inconsistent, is_safety_backup, other_hostname,
@@ -67,7 +69,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     // Without these objects, the Snapshots alone still show most of a history.
     let scope = args.scope.namespace(connection);
     let live = history::read_live(connection, scope).await.unwrap_or_default();
-    let lost = with_lost_data(connection, scope, &all, &live).await;
+    let pvcs = objects::list(connection, scope, None).await.unwrap_or_default();
+    let lost = with_lost_data(&all, &pvcs, &live);
+    let kept = kept_by(&all, &pvcs, &live, args.output);
     let wanted = match &args.policy {
         Some(argument) => keep_selected(connection, argument, &mut all, &live).await?,
         None => None,
@@ -96,7 +100,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
 
-    let rows = all.iter().map(|snapshot| row(snapshot, &lost)).collect();
+    let rows = all.iter().map(|snapshot| row(snapshot, &lost, &kept)).collect();
     let name = wanted.map(|wanted| wanted.policy);
     let names_policy = args.policy.is_some() && all.iter().any(|snapshot| taken_by(snapshot) != name);
     Ok(table(rows, args, names_policy))
@@ -150,7 +154,7 @@ enum TimeColumn {
     Age,
 }
 
-fn columns(args: &Args, time: TimeColumn) -> [Column; 13] {
+fn columns(args: &Args, time: TimeColumn) -> [Column; 14] {
     let wide = args.output == Output::Wide;
     [
         Column::new("NAMESPACE").shown_if(args.scope.all_namespaces),
@@ -162,6 +166,7 @@ fn columns(args: &Args, time: TimeColumn) -> [Column; 13] {
         Column::new("AGE").shown_if(time == TimeColumn::Age),
         Column::new("DURATION"),
         Column::new("SIZE"),
+        Column::new("KEPT BY"),
         Column::new("ID"),
         Column::new("ADDED").shown_if(wide),
         Column::new("REPOSITORY").shown_if(wide),
@@ -170,7 +175,7 @@ fn columns(args: &Args, time: TimeColumn) -> [Column; 13] {
 }
 
 /// The table with start times or, if that does not fit, with ages. With `names_policy`, it never omits that column.
-fn table(rows: Vec<[String; 13]>, args: &Args, names_policy: bool) -> String {
+fn table(rows: Vec<[String; 14]>, args: &Args, names_policy: bool) -> String {
     let wide = args.output == Output::Wide;
     let mut optional = vec!["ID", "DURATION"];
     optional.extend((!names_policy).then_some("POLICY"));
@@ -182,24 +187,44 @@ fn table(rows: Vec<[String; 13]>, args: &Args, names_policy: bool) -> String {
     }
 
     // The longest names, those of safety backups and of a run's further PVCs, contain the PVC's name.
-    optional.extend(["PVC", "SIZE"]);
+    optional.extend(["PVC", "SIZE", "KEPT BY"]);
     fitted_table(columns(args, TimeColumn::Age), &optional, wide, rows)
 }
 
-/// The last backups of the data that PVCs have lost. `all` is sorted by namespace.
-async fn with_lost_data(
-    connection: &Connection,
-    scope: Option<&str>,
+/// Why retention keeps each Snapshot. Only the wide table has room for more than one reason: the pin or exemption, or
+/// else the shortest rule.
+fn kept_by(
     all: &[Snapshot],
+    pvcs: &[PersistentVolumeClaim],
+    live: &LiveObjects,
+    output: Output,
+) -> BTreeMap<ObjectKey, String> {
+    let mut kept = BTreeMap::new();
+    for snapshots in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
+        let namespace = snapshots[0].namespace().unwrap_or_default();
+        for policy in live.policies(&namespace) {
+            for outcome in retention::preview(policy, snapshots, pvcs, clock::now()) {
+                let mut reasons = outcome.reasons();
+                if output != Output::Wide {
+                    let exemption = outcome.kept_by.iter().position(|why| *why >= KeepReason::Pinned);
+                    reasons = reasons.into_iter().skip(exemption.unwrap_or(0)).take(1).collect();
+                }
+                kept.insert(ObjectKey::new(&namespace, outcome.snapshot), reasons.join(","));
+            }
+        }
+    }
+    kept
+}
+
+/// The last backups of the data that PVCs have lost. `all` is sorted by namespace.
+fn with_lost_data(
+    all: &[Snapshot],
+    claims: &[PersistentVolumeClaim],
     live: &LiveObjects,
 ) -> BTreeSet<ObjectKey> {
-    // Without the PVCs, the backups alone still show a loss.
     let mut pvcs = BTreeMap::<_, Vec<_>>::new();
-    for claim in objects::list::<PersistentVolumeClaim>(connection, scope, None)
-        .await
-        .unwrap_or_default()
-    {
-        pvcs.entry(claim.namespace()).or_default().push(claim);
+    for claim in claims {
+        pvcs.entry(claim.namespace()).or_default().push(claim.clone());
     }
 
     let mut lost = BTreeSet::new();
@@ -276,7 +301,7 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     state
 }
 
-fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> [String; 13] {
+fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &BTreeMap<ObjectKey, String>) -> [String; 14] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
@@ -291,6 +316,12 @@ fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> [String; 13] {
         cell(data_time(snapshot).map(|time| span(clock::now().duration_since(time)))),
         cell(display.duration),
         cell(display.size),
+        cell(
+            kept.get(&ObjectKey::of(snapshot))
+                .map(String::as_str)
+                .filter(|why| !why.is_empty())
+                .or(status.unmanaged.map(|_| "unmanaged")),
+        ),
         cell(display.id),
         cell(status.stats.and_then(|stats| stats.bytes_new).map(bytes)),
         cell(repository(snapshot)),

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
 use holdfast_cache::keys::ObjectKey;
+use holdfast_cache::retention::safety_until;
 use holdfast_core::command::Operand as _;
 use holdfast_core::history::Request;
 use holdfast_core::history::choice::choose;
@@ -20,9 +21,10 @@ use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
 use crate::backups::deletions::{Deletion, State, explain_holds, summarize_holds};
 use crate::backups::history;
-use crate::backups::retention::{self, SAFETY_BACKUP_RETENTION};
+use crate::backups::retention;
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots::{self, size};
+use crate::client::clock;
 use crate::client::text::first_sentence;
 use crate::commands::deletions::{self as table, Rows};
 use crate::diagnosis::health::{self, Tone};
@@ -512,11 +514,9 @@ fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
     let usable = snapshots::is_restore_point(snapshot);
     let deletion = Deletion::of_snapshot(snapshot);
     let is_deleted = snapshot.metadata.deletion_timestamp.is_some();
-    let kept_until = if snapshots::is_safety_backup(snapshot) {
-        snapshots::started(snapshot).and_then(|started| started.checked_add(SAFETY_BACKUP_RETENTION).ok())
-    } else {
-        None
-    };
+    let kept_until = snapshots::view_of(snapshot)
+        .ok()
+        .and_then(|view| safety_until(&view, clock::now()));
 
     let needs_quota = runs::needs_quota(snapshot);
 

@@ -2,6 +2,7 @@
 //! (`docs/design/recovery.md#recorded-protection`). Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use anyhow::Result;
 use holdfast_api::mover::MoverSpec;
@@ -11,8 +12,7 @@ use holdfast_api::schedule::ScheduleTimes;
 use holdfast_api::shared::{DeletionPolicy, RepositoryRef};
 use holdfast_api::verification::Verification;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, manifest, names};
-use holdfast_cache::retention::{SAFETY_BACKUP_RETENTION, keep};
-use holdfast_core::retention::{Completed, retain};
+use holdfast_cache::retention::{Facts, Input};
 use holdfast_core::schedule::zone_name;
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -151,31 +151,20 @@ pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<
 
 /// The number of `backups` that the rules do not keep.
 pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item = &'a Snapshot>) -> usize {
-    let usable = backups.filter(|&backup| {
-        snapshots::is_restore_point(backup) && has_own_hostname(backup) && !is_recent_safety_backup(backup)
-    });
-    let completed = usable.map(|snapshot| Completed {
-        uid: snapshot.name_any(),
-        id: snapshot.name_any().into(),
-        group: format!(
-            "{:?}",
-            (snapshots::repository(snapshot), snapshots::identity(snapshot))
-        ),
-        ended_at: started(snapshot),
-        pinned: snapshots::is_pinned(snapshot),
-        supplementary: snapshots::is_safety_backup(snapshot),
-        vanished: false,
-    });
-
-    retain(&completed.collect::<Vec<_>>(), rules.map(keep).as_ref())
-        .prune
-        .len()
-}
-
-/// Whether the backup is a safety backup that retention still exempts.
-fn is_recent_safety_backup(backup: &Snapshot) -> bool {
-    snapshots::is_safety_backup(backup)
-        && clock::now().duration_since(started(backup)) < SAFETY_BACKUP_RETENTION
+    let usable = backups.filter(|&backup| snapshots::is_restore_point(backup) && has_own_hostname(backup));
+    let views: Vec<_> = usable
+        .filter_map(|backup| snapshots::view_of(backup).ok().map(Arc::new))
+        .collect();
+    let facts = Facts {
+        rules,
+        sizes: views
+            .iter()
+            .filter_map(|view| view.discovered()?.sizes.as_deref())
+            .collect(),
+        snapshots: views.clone(),
+        ..Facts::default()
+    };
+    Input::new(facts, |_| None, clock::now()).retain().prune.len()
 }
 
 /// The number of `all` backups of a namespace that the recorded policy of the `backups` would prune.

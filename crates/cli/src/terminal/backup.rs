@@ -263,7 +263,7 @@ fn displaced<'a>(
     new: &[Snapshot],
     now: Timestamp,
 ) -> Vec<&'a Snapshot> {
-    let outcomes = retention::preview(policy, earlier.iter().chain(new), now);
+    let outcomes = retention::preview(policy, earlier.iter().chain(new), &[], now);
     let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
     let names: BTreeSet<_> = pruned.map(|outcome| outcome.snapshot.as_str()).collect();
 
@@ -273,7 +273,7 @@ fn displaced<'a>(
         .collect()
 }
 
-/// Returns the candidates that the operator deletes. It may keep one, for example because the source shrank.
+/// Returns the candidates that the operator deletes. It may keep one, for example while retention is paused.
 async fn wait_for_pruning<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
     let started = Instant::now();
     let mut pruned = Vec::new();

@@ -13,6 +13,7 @@ mod coverage;
 mod data_time;
 mod databases;
 mod exclusions;
+mod exemptions;
 mod former_names;
 mod history;
 mod json_output;

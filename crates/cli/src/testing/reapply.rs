@@ -173,7 +173,7 @@ impl App {
     }
 
     /// Takes a backup without the schedule.
-    async fn back_up(&self, file: &str, bytes: u64) {
+    pub async fn back_up(&self, file: &str, bytes: u64) {
         self.env.set_files("data", &[(file, bytes)]);
         self.env.ok("backup wiki").await;
         self.env.settle().await;
@@ -248,7 +248,7 @@ impl App {
     }
 
     /// The backups of the policy, as in `v0 v2(pinned)`.
-    fn managed(&self) -> String {
+    pub fn managed(&self) -> String {
         let all = self.snapshots().into_iter();
         let managed = all.filter(|(_, found)| found["spec"]["policyRef"].is_object());
         let names = managed.map(|(file, found)| match found["spec"]["pin"].as_bool() {
@@ -285,7 +285,7 @@ impl App {
         sorted(all.map(|(file, entry)| format!("{file}:{}", entry["spec"]["cause"].as_str().unwrap())))
     }
 
-    async fn reports(&self, reason: &str) -> bool {
+    pub async fn reports(&self, reason: &str) -> bool {
         let findings = self.env.findings("").await;
         findings.iter().any(|finding| finding.ends_with(reason))
     }
@@ -296,7 +296,7 @@ fn sorted(words: impl Iterator<Item = String>) -> String {
     words.join(" ")
 }
 
-fn latest(count: u32) -> Value {
+pub fn latest(count: u32) -> Value {
     json!({ "keepLatest": count })
 }
 

@@ -3,115 +3,119 @@
 use super::lineages::{LineageBackups, sized};
 use super::{Backup, History, Sizes};
 use crate::ids::SnapshotId;
-use crate::retention::shrink::{RECOVERY, SizeHistory};
+use crate::retention::KeepReason;
+use crate::retention::shrink::{self, EXPECTED_LOSS, RECOVERY, Term};
+use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Maximum number of lineages with exempt backups, so that neither repeated losses nor forged lineages disable retention.
-/// The size rule limits the exemptions within a lineage.
-const MAX_LINEAGES: usize = 3;
-
 /// The result of [`History::exemptions`].
-#[derive(Debug)]
-pub struct Exemptions<'a> {
-    /// Backups of at most three lineages.
-    pub backups: Vec<&'a Backup>,
+#[derive(Debug, Default)]
+pub struct Exemptions {
+    /// Can include backups that the history lacks.
+    pub reasons: BTreeMap<SnapshotId, KeepReason>,
     /// What retention must store, and pass to the next evaluation.
     pub sizes: Sizes,
 }
 
 impl History {
-    /// The backups from before each loss, in the lineages of the oldest, the largest and the newest open loss. Lineages
-    /// whose losses have ended get the remaining places.
+    /// The backups from before each loss, and those of a recent restore.
     #[must_use]
-    pub fn exemptions(&self) -> Exemptions<'_> {
-        let mut ranked = self.ranked_by_open_loss();
+    pub fn exemptions(&self) -> Exemptions {
+        let ids: BTreeSet<_> = self.backups.iter().map(|backup| &backup.id).collect();
+        let mut all = Exemptions::default();
+        for lineage in &self.lineages {
+            let id = &lineage.lineage.id;
+            let is_current = *id == self.current.id;
+            let open = self.losses.iter().filter(|loss| loss.lineage_id == *id);
+            let mut lost: Vec<_> = open.clone().map(|loss| stored(&loss.backup)).collect();
+            if !is_current && self.replaced_at(id).is_none() {
+                lost.extend(lineage.last_with_data().map(stored));
+            }
 
-        let mut to_store = Sizes::new();
-        for lineage in self.lineages.iter().rev() {
             let mut sizes = lineage.sizes.clone();
             sizes.update(lineage.backups.iter().filter_map(sized).collect(), self.now);
-            ranked.extend(self.kept_after_loss(lineage, &sizes));
-            to_store.insert(lineage.lineage.id.clone(), sizes);
-        }
-
-        let mut backups = Vec::new();
-        let mut kept_lineages = BTreeSet::new();
-        let lineage_ids = self.lineage_ids();
-        for backup in ranked {
-            let lineage_id = lineage_ids[&backup.id];
-            if kept_lineages.len() < MAX_LINEAGES {
-                kept_lineages.insert(lineage_id);
-            }
-            if kept_lineages.contains(lineage_id) && !backups.contains(&backup) {
-                backups.push(backup);
-            }
-        }
-
-        to_store.retain(|id, sizes| {
-            let is_needed = *id == self.current.id || kept_lineages.contains(id);
-            is_needed && !sizes.recent.is_empty()
-        });
-
-        Exemptions {
-            sizes: to_store,
-            backups,
-        }
-    }
-
-    /// The ID of each backup's lineage.
-    fn lineage_ids(&self) -> BTreeMap<&SnapshotId, &String> {
-        let mut ids = BTreeMap::new();
-        for lineage in &self.lineages {
-            ids.extend(
-                lineage
-                    .backups
-                    .iter()
-                    .map(|backup| (&backup.id, &lineage.lineage.id)),
+            sizes.settle(
+                &lost,
+                |id| ids.contains(id),
+                |old| self.term(lineage, old),
+                self.now,
             );
-        }
-        ids
-    }
 
-    /// The backups of the open losses and of a recent restore, most important first. A backup can occur repeatedly.
-    fn ranked_by_open_loss(&self) -> Vec<&Backup> {
-        let lost: Vec<_> = self.losses.iter().map(|loss| &loss.backup).collect();
-        let oldest = lost.first().copied();
-        let largest = lost.iter().copied().max_by_key(|backup| backup.bytes);
-        let newest = lost.last().copied();
+            for exemption in &sizes.exempt {
+                let id = &exemption.backup.id;
+                let reason = match exemption.term {
+                    Term::Accepted if open.clone().all(|loss| loss.backup.id != *id) => {
+                        KeepReason::AcceptedLoss
+                    }
+                    Term::Accepted | Term::Open => KeepReason::EarlierData,
+                    Term::Until(_) => KeepReason::ExpectedLoss,
+                };
+                all.reasons.insert(id.clone(), reason);
+            }
+            if is_current || !sizes.exempt.is_empty() || sizes.expired_through.is_some() {
+                all.sizes.insert(id.clone(), sizes);
+            }
+        }
 
         // Until the next backup, the policy's rules keep the data that a restore replaced instead of the restored data.
         let restored = self
             .newest_wanted()
             .filter(|backup| self.newest() != Some(*backup));
-
-        [oldest, largest, newest, restored]
-            .into_iter()
-            .flatten()
-            .chain(lost)
-            .collect()
+        let replaced = self
+            .lineages
+            .iter()
+            .flat_map(|lineage| self.kept_after_restore(lineage));
+        for backup in restored.into_iter().chain(replaced.flatten()) {
+            all.reasons
+                .entry(backup.id.clone())
+                .or_insert(KeepReason::EarlierData);
+        }
+        all
     }
 
-    /// The backups of a lineage that stay exempt after its loss has ended. Those of an accepted loss stay indefinitely.
-    /// After a restore, the restored and the replaced backup stay for a week.
-    fn kept_after_loss<'a>(&'a self, lineage: &'a LineageBackups, sizes: &SizeHistory) -> Vec<&'a Backup> {
-        let id = &lineage.lineage.id;
-        let before_drops = lineage
-            .backups
-            .iter()
-            .filter(|backup| sizes.is_exempt(&backup.id));
+    /// What the acceptances say about the exemption of `old`, which is of `lineage`.
+    fn term(&self, lineage: &LineageBackups, old: &shrink::Backup) -> Term {
+        let last_seen = Some(lineage.last_seen(&lineage.listed_or_pruned(old, "")));
+        let is_accepted = last_seen < self.given_up.accepted_before;
+        let is_expected = if is_accepted {
+            lineage.backups.last().is_some_and(|last| last.is_loss_expected)
+        } else {
+            // A restore has replaced the data, or the drop was found to be harmless.
+            last_seen < lineage.given_up_before
+        };
 
-        match self.replaced_at(id) {
-            None if *id == self.current.id => before_drops.collect(),
-            None => before_drops.chain(lineage.last_with_data()).collect(),
+        if is_expected || self.size_varies().is_some() {
+            Term::Until(self.now.checked_add(EXPECTED_LOSS).unwrap_or(Timestamp::MAX))
+        } else if is_accepted {
+            Term::Accepted
+        } else {
+            Term::Open
+        }
+    }
+
+    /// For a week after a restore has replaced the lineage, the restored and the replaced backup.
+    fn kept_after_restore<'a>(&'a self, lineage: &'a LineageBackups) -> [Option<&'a Backup>; 2] {
+        match self.replaced_at(&lineage.lineage.id) {
             Some(time) if self.now.duration_since(time) < RECOVERY => {
                 let mut current = self
                     .lineage(&self.current.id)
                     .into_iter()
                     .flat_map(|current| &current.backups);
-                let restored = current.rfind(|backup| backup.started_at < time);
-                restored.into_iter().chain(lineage.last_with_data()).collect()
+                [
+                    current.rfind(|backup| backup.started_at < time),
+                    lineage.last_with_data(),
+                ]
             }
-            Some(_) => Vec::new(),
+            Some(_) | None => [None, None],
         }
     }
+}
+
+/// A backup of unknown size can be exempt too.
+fn stored(backup: &Backup) -> shrink::Backup {
+    sized(backup).unwrap_or_else(|| shrink::Backup {
+        id: backup.id.clone(),
+        ended_at: backup.ended_at,
+        bytes: 0,
+    })
 }

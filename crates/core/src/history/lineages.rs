@@ -228,12 +228,11 @@ impl LineageBackups {
             sizes.recent.clear();
         }
         sizes.update(series.clone().filter_map(sized).collect(), now);
-        sizes.exempt.retain(|exemption| exemption.recovered_at.is_none());
 
         // A pruned backup counts too, so that adopting it again changes no loss.
         let larger = sizes
-            .exempt
-            .iter()
+            .drops()
+            .filter(|exemption| exemption.recovered_at.is_none())
             .map(|exemption| self.listed_or_pruned(&exemption.backup, &newest.series))
             .filter(|old| {
                 is_counted(old) && !is_as_large(newest.bytes, old.bytes) && !self.was_rolled_back(old, newest)
@@ -253,7 +252,7 @@ impl LineageBackups {
     }
 
     /// The backup whose size was stored. If it no longer exists, the result has only its size, its time and `series`.
-    fn listed_or_pruned(&self, stored: &shrink::Backup, series: &str) -> Backup {
+    pub fn listed_or_pruned(&self, stored: &shrink::Backup, series: &str) -> Backup {
         let listed = self.backups.iter().find(|backup| backup.id == stored.id);
         listed.cloned().unwrap_or_else(|| Backup {
             series: series.to_owned(),

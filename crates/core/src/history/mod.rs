@@ -17,7 +17,7 @@ mod runs;
 pub use exempt::Exemptions;
 pub use flaw::{Flaw, is_future};
 pub use origin::Origin;
-pub use provenance::{Lineage, Provenance, Restored};
+pub use provenance::{Lineage, Provenance, Restored, is_uid};
 pub use pvc::{Entry, PvcHistory, Request, State};
 
 use crate::ids::SnapshotId;
@@ -44,6 +44,8 @@ pub struct Backup {
     pub origin: Origin,
     /// `None` if another tool took the backup.
     pub provenance: Option<Provenance>,
+    /// The operator has accepted by itself that the PVC's data is lost after this backup, as after a scale-in.
+    pub is_loss_expected: bool,
     /// `None` if the backup is good. A misdated backup has the time from which it counts in place of its own times.
     pub flaw: Option<Flaw>,
 }
@@ -67,8 +69,8 @@ impl Backup {
 pub struct Volume {
     /// The PVC's creation.
     pub created_at: Timestamp,
-    /// A user has accepted every drop in size.
-    pub size_varies: bool,
+    /// Whether a user has accepted every drop in size. `None` if the PVC has no such label.
+    pub size_varies: Option<bool>,
     pub provenance: Provenance,
 }
 
@@ -397,8 +399,23 @@ impl History {
         }
     }
 
+    /// The UID of the PVC on which a user has accepted every drop in size. A later PVC of the same name inherits that.
+    fn size_varies(&self) -> Option<&String> {
+        let volume = self.volume.as_ref();
+        let own = volume.map(|volume| &volume.provenance.pvc_uid);
+        match volume.and_then(|volume| volume.size_varies) {
+            Some(true) => own,
+            Some(false) => None,
+            None => {
+                let recorded = self.newest()?.provenance.as_ref()?.size_varies_on.as_ref();
+                // If this PVC had the label, a user has removed it.
+                recorded.filter(|uid| Some(*uid) != own)
+            }
+        }
+    }
+
     fn drops_of<'a>(&self, lineage: &'a LineageBackups) -> Vec<&'a Backup> {
-        if self.volume.as_ref().is_some_and(|volume| volume.size_varies) {
+        if self.size_varies().is_some() {
             return Vec::new();
         }
         lineage.before_drops(self.now)

@@ -68,6 +68,8 @@ pub struct Provenance {
     pub given_up: BTreeMap<String, Timestamp>,
     /// A user has given up the backups of every lineage that started before this time.
     pub accepted_before: Option<Timestamp>,
+    /// For a backup: the UID of the PVC on which a user has accepted every drop in size.
+    pub size_varies_on: Option<String>,
     /// For a backup: the number of PVCs that its policy had.
     pub policy_pvcs: Option<usize>,
     /// For a backup: the name of the policy that took it. Adoption does not change it, and it grants no access.
@@ -91,6 +93,7 @@ impl Provenance {
         let lineage_ids = self.lineage.iter().map(|lineage| &lineage.id);
         let mut ids = self.uids().chain(lineage_ids).chain(self.given_up.keys());
         ids.all(|id| is_uid(id))
+            && self.size_varies_on.as_deref().is_none_or(is_uid)
             && self.given_up.len() <= MAX_GIVEN_UP
             && self.inconsistency_accepted_on.as_deref().is_none_or(is_uid)
             && self.files_digest.as_deref().is_none_or(is_uid)
@@ -129,7 +132,9 @@ impl Provenance {
     }
 }
 
-fn is_uid(id: &str) -> bool {
+/// Whether a record can have `id` as a UID.
+#[must_use]
+pub fn is_uid(id: &str) -> bool {
     (1..=MAX_ID_LENGTH).contains(&id.len()) && id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
 }
 

@@ -18,7 +18,8 @@ impl History {
     pub fn record_backup(&self) -> Option<Provenance> {
         let volume = self.volume.as_ref()?;
         let mut given_up = self.given_up.clone();
-        if volume.size_varies {
+        let size_varies_on = self.size_varies().cloned();
+        if size_varies_on.is_some() {
             given_up.add(&self.current.id, Timestamp::MAX);
         } else if let Some(time) = self.end_of_harmless_drop() {
             given_up.add(&self.current.id, time);
@@ -28,6 +29,7 @@ impl History {
         Some(Provenance {
             lineage: (!is_unknown).then(|| self.current.clone()),
             accepted_before: given_up.accepted_before,
+            size_varies_on,
             given_up: latest(given_up),
             ..volume.provenance.clone()
         })

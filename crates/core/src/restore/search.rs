@@ -150,6 +150,7 @@ fn history_of(candidates: &[&Candidate], wanted: &SnapshotQuery, cluster: &str) 
         origin: candidate.origin(wanted, cluster),
         provenance: candidate.provenance.clone(),
         flaw: None,
+        is_loss_expected: false,
     });
     History::of_listing(backups.collect())
 }

@@ -4,7 +4,7 @@
 //! Each rule keeps the newest snapshot of the N newest periods *that have one*, so an outage does not empty
 //! the history. The union of all rules is kept. Periods are UTC hours, days, ISO weeks, months and years, by
 //! snapshot end time. The rules are applied again to complete snapshots alone, so a partial snapshot never
-//! displaces one.
+//! displaces one. Within a period, a good snapshot goes before a newer doubtful one.
 
 use crate::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
@@ -77,8 +77,8 @@ impl Keep {
     }
 }
 
-/// A Snapshot that completed.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Retention's input for one backup. `holdfast_cache::retention::Input` builds it for every caller.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Completed {
     pub uid: String,
     /// Recorded snapshot id.
@@ -86,12 +86,12 @@ pub struct Completed {
     /// Source and repository. Retention applies to each group separately.
     pub group: String,
     pub ended_at: Timestamp,
-    /// `spec.pin` is set, or any client pinned the snapshot in the repository.
-    pub pinned: bool,
+    /// The pins and exemptions that keep the snapshot, whatever the rules say.
+    pub kept_for: BTreeSet<KeepReason>,
     /// The snapshot never displaces one without this flag, because it is incomplete or is a rollback's safety backup.
     pub supplementary: bool,
-    /// The snapshot is missing from the repository (condition `Vanished`). It is neither counted nor pruned.
-    pub vanished: bool,
+    /// The snapshot does not count as good (`docs/design/history.md#terms`).
+    pub doubtful: bool,
 }
 
 /// Why a snapshot is kept.
@@ -111,11 +111,20 @@ pub enum KeepReason {
     Monthly,
     /// The newest of a year.
     Annual,
+    /// The newest good snapshot, while the newest one is doubtful.
+    LastGood,
+    /// The newest snapshot, although its period has a good one.
+    Newest,
+    /// `spec.pin` is set, or any client pinned the snapshot in the repository.
     Pinned,
     /// Another object that is kept records the same snapshot.
     SameSnapshot,
     /// The backup has data that its PVC lost when it shrank or was re-created ([`crate::history`]).
     EarlierData,
+    /// The same, and a user has accepted that loss.
+    AcceptedLoss,
+    /// The same, and the loss was expected.
+    ExpectedLoss,
     /// A rollback took the backup less than a week ago.
     SafetyBackup,
 }
@@ -132,11 +141,27 @@ impl KeepReason {
             Self::Weekly => "keepWeekly",
             Self::Monthly => "keepMonthly",
             Self::Annual => "keepAnnual",
+            Self::LastGood => "lastGood",
+            Self::Newest => "newest",
             Self::Pinned => "pinned",
             Self::SameSnapshot => "sameSnapshot",
             Self::EarlierData => "earlierData",
+            Self::AcceptedLoss => "acceptedLoss",
+            Self::ExpectedLoss => "expectedLoss",
             Self::SafetyBackup => "safetyBackup",
         }
+    }
+
+    /// Whether the backup is kept because its PVC has lost data.
+    #[must_use]
+    pub fn is_loss(self) -> bool {
+        matches!(self, Self::EarlierData | Self::AcceptedLoss | Self::ExpectedLoss)
+    }
+}
+
+impl serde::Serialize for KeepReason {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.word())
     }
 }
 
@@ -166,9 +191,7 @@ pub struct Retained {
 ///     id: name.into(),
 ///     group: "db".into(),
 ///     ended_at,
-///     pinned: false,
-///     supplementary: false,
-///     vanished: false,
+///     ..Completed::default()
 /// };
 /// let backups = [
 ///     backup("monday-morning", "2026-01-05T06:00:00Z".parse()?),
@@ -183,7 +206,7 @@ pub struct Retained {
 /// ```
 #[must_use]
 pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
-    let mut present: Vec<&Completed> = snapshots.iter().filter(|snapshot| !snapshot.vanished).collect();
+    let mut present: Vec<&Completed> = snapshots.iter().collect();
     // Newest first, with ties broken by ID so that every reconcile prunes the same snapshots.
     present.sort_by(|a, b| {
         b.ended_at
@@ -197,7 +220,12 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
             keep: present.iter().map(|s| s.uid.clone()).collect(),
             why: present
                 .iter()
-                .map(|s| (s.uid.clone(), BTreeSet::from([KeepReason::NoRetention])))
+                .map(|s| {
+                    (
+                        s.uid.clone(),
+                        &s.kept_for | &BTreeSet::from([KeepReason::NoRetention]),
+                    )
+                })
                 .collect(),
             ..Retained::default()
         };
@@ -267,7 +295,7 @@ fn keep_in_group<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
     kept
 }
 
-/// Applies pins and each count of the policy. `group` must be sorted newest first.
+/// Applies pins, exemptions and each count of the policy. `group` must be sorted newest first.
 fn apply_rules<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
     let Keep {
         latest,
@@ -277,10 +305,8 @@ fn apply_rules<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
         monthly,
         annual,
     } = *policy;
-    let pinned: Vec<&Completed> = group.iter().copied().filter(|s| s.pinned).collect();
     let newest = group.iter().copied().take(count(latest)).collect();
     let selections = [
-        (KeepReason::Pinned, pinned),
         (KeepReason::Latest, newest),
         (
             KeepReason::Hourly,
@@ -298,28 +324,41 @@ fn apply_rules<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
         ),
     ];
 
-    let mut kept = Kept::new();
+    let exempt = group.iter().filter(|s| !s.kept_for.is_empty());
+    let mut kept: Kept<'a> = exempt.map(|s| (s.uid.as_str(), s.kept_for.clone())).collect();
     for (why, snapshots) in selections {
         for snapshot in snapshots {
             kept.entry(&snapshot.uid).or_default().insert(why);
         }
     }
+
+    if let Some(best) = best_of(group) {
+        for (snapshot, why) in [(best, KeepReason::LastGood), (group[0], KeepReason::Newest)] {
+            kept.entry(&snapshot.uid).or_insert_with(|| BTreeSet::from([why]));
+        }
+    }
     kept
 }
 
-/// The newest snapshot of each of the `wanted` newest periods. `period_of` identifies the period of a UTC time.
+/// The newest of `snapshots` or, if that is doubtful, the newest good one. `snapshots` must be sorted newest first.
+fn best_of<'a>(snapshots: &[&'a Completed]) -> Option<&'a Completed> {
+    let newest = *snapshots.first()?;
+    let good = snapshots
+        .iter()
+        .copied()
+        .filter(|s| newest.doubtful && !s.doubtful);
+    good.min_by_key(|s| s.supplementary).or(Some(newest))
+}
+
+/// The [best](best_of) snapshot of each of the `wanted` newest periods. `period_of` identifies the period of a UTC time.
 fn newest_per_period<'a, P: Ord>(
     group: &[&'a Completed],
     wanted: Option<u32>,
     period_of: impl Fn(DateTime) -> P,
 ) -> Vec<&'a Completed> {
-    let mut seen = BTreeSet::new();
-    group
-        .iter()
-        .copied()
-        .filter(|snapshot| seen.insert(period_of(TimeZone::UTC.to_datetime(snapshot.ended_at))))
-        .take(count(wanted))
-        .collect()
+    let period = |snapshot: &Completed| period_of(TimeZone::UTC.to_datetime(snapshot.ended_at));
+    let periods = group.chunk_by(|a, b| period(a) == period(b));
+    periods.take(count(wanted)).filter_map(best_of).collect()
 }
 
 /// Identifies the ISO 8601 week of a time.

@@ -148,9 +148,8 @@ mod tests {
             id: id.into(),
             group: "g".to_owned(),
             ended_at: Timestamp::UNIX_EPOCH,
-            pinned: false,
             supplementary,
-            vanished: false,
+            ..Completed::default()
         };
         let kept = |snapshots: &[Completed]| {
             let retained = Retained {
@@ -221,9 +220,8 @@ mod tests {
             id: id.into(),
             group: group.to_owned(),
             ended_at: Timestamp::from_second(n).expect("time"),
-            pinned: false,
             supplementary: false,
-            vanished: false,
+            ..Completed::default()
         };
         let mut all: Vec<Completed> = (0..400).map(|n| snapshot(n, "big", format!("b{n}"))).collect();
         all.extend((0..3).map(|n| snapshot(n, "twice", "same".to_owned())));

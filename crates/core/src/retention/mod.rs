@@ -1,7 +1,7 @@
 //! Decides which Snapshots retention prunes (`docs/design/retention.md#pruning`).
 //!
-//! Pinned snapshots are always kept. A missing or empty retention policy prunes nothing, so a mistake cannot
-//! empty a repository. Callers omit terminating and discovered Snapshots.
+//! Pinned and exempt snapshots are always kept. A missing or empty retention policy prunes nothing, so a mistake cannot
+//! empty a repository. Callers omit terminating, vanished and discovered Snapshots.
 
 pub mod ended;
 pub mod gfs;

@@ -2,19 +2,20 @@
 //! so that backups of an accidentally emptied volume cannot displace the last snapshot with data
 //! (`docs/design/history.md#retention`).
 //!
-//! Such a decrease in size is called a *drop*. A drop exempts some of the backups that preceded it.
+//! Such a decrease in size is called a *drop*. A drop exempts some of the backups that preceded it. The same record
+//! has the exemptions of the PVC's other losses.
 
 use crate::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
-use std::cmp::Reverse;
 
 /// Number of earlier backups that a new backup is compared with.
 const LOOKBACK: usize = 10;
-/// Maximum number of earlier backups that stay exempt only because the source has not regained half their size. The limit
-/// bounds the list of exemptions in the SnapshotPolicy's status.
-const MAX_UNRECOVERED: usize = 8;
 /// How long the source must be back to half its size before an exemption ends.
 pub(crate) const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// How long the backups of an expected loss are exempt.
+pub const EXPECTED_LOSS: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// How long the exemption of a backup without a Snapshot is stored, in case the policy adopts the backup again.
+pub const AWAITS_ADOPTION: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// Whether a backup of `new` bytes suggests that a source of `old` bytes lost its data.
 pub(crate) fn shrank(old: u64, new: u64) -> bool {
@@ -28,7 +29,7 @@ pub fn has_recovered(old: u64, new: u64) -> bool {
 }
 
 /// A successful backup of known size.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Backup {
     /// The snapshot's ID in the repository, which survives re-adoption.
     pub id: SnapshotId,
@@ -58,15 +59,37 @@ impl Backup {
     }
 }
 
+/// What ends an exemption, apart from the deletion of its backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Term {
+    /// The data has been back for a week.
+    #[default]
+    Open,
+    /// Nothing, because a user has accepted the loss.
+    Accepted,
+    /// Like [`Self::Open`], but at the latest at this time, because the loss was expected.
+    Until(Timestamp),
+}
+
 /// A backup that retention keeps.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Exemption {
-    /// The larger backup.
     pub backup: Backup,
-    /// The end of the last backup before the drop in size. The exemptions of one drop have the same time.
-    pub dropped_after: Timestamp,
-    /// Since when the source [has recovered](has_recovered).
+    pub term: Term,
+    /// The end of the last backup before the drop in size. `None` for another loss, and a week after the recovery.
+    pub dropped_after: Option<Timestamp>,
+    /// Since when the source [has recovered](has_recovered) from the drop, or no longer has the other loss.
     pub recovered_at: Option<Timestamp>,
+    /// Since when the backup has had no Snapshot.
+    pub missing_since: Option<Timestamp>,
+}
+
+impl Exemption {
+    /// Whether the data has been back for a week.
+    fn is_over(&self, now: Timestamp) -> bool {
+        self.recovered_at
+            .is_some_and(|at| now.duration_since(at) >= RECOVERY)
+    }
 }
 
 /// The stored state for one lineage of a source in one repository.
@@ -74,9 +97,11 @@ pub struct Exemption {
 pub struct SizeHistory {
     /// The last backups, oldest first, including pruned ones.
     pub recent: Vec<Backup>,
-    /// The backups that retention must keep because a later backup was much smaller. The list can include a backup that
-    /// has no Snapshot object. Retention keeps that backup once it is adopted or undeleted.
+    /// The backups that retention must keep. The list can include a backup that has no Snapshot object. Retention keeps
+    /// that backup once it is adopted or undeleted.
     pub exempt: Vec<Exemption>,
+    /// The end of the newest backup whose time as an expected loss is up. No earlier backup takes its place.
+    pub expired_through: Option<Timestamp>,
 }
 
 impl SizeHistory {
@@ -84,8 +109,9 @@ impl SizeHistory {
     pub fn merge(&mut self, mut earlier: Self) {
         earlier
             .exempt
-            .retain(|exemption| !self.is_exempt(&exemption.backup.id));
+            .retain(|exemption| self.position(&exemption.backup).is_none());
         self.exempt.append(&mut earlier.exempt);
+        self.expired_through = self.expired_through.max(earlier.expired_through);
 
         earlier.recent.retain(|backup| !backup.is_among(&self.recent));
         self.recent.append(&mut earlier.recent);
@@ -93,7 +119,7 @@ impl SizeHistory {
         self.recent = lookback(&self.recent).to_vec();
     }
 
-    /// Adds the backups in `existing` to the recent ones, and updates the exemptions.
+    /// Adds the backups in `existing` to the recent ones, and exempts those from before each drop.
     ///
     /// Every call compares all recent backups again, so the order in which they became known does not matter.
     pub fn update(&mut self, mut existing: Vec<Backup>, now: Timestamp) {
@@ -106,7 +132,7 @@ impl SizeHistory {
             known.ended_at = known.ended_at.min(now);
         }
         for exemption in &mut self.exempt {
-            exemption.dropped_after = exemption.dropped_after.min(now);
+            exemption.dropped_after = exemption.dropped_after.min(Some(now));
         }
 
         let added = existing.iter().filter(|backup| self.is_new(backup));
@@ -115,20 +141,57 @@ impl SizeHistory {
 
         for (index, backup) in series.iter().enumerate() {
             self.track_recovery(backup);
-            self.record_drop(&much_larger(&series[..index], backup), &existing);
+            self.record_drop(&much_larger(&series[..index], backup));
         }
         if let Some((newest, earlier)) = series.split_last() {
             self.exempt_substitute(&much_larger(earlier, newest), &existing);
         }
 
-        self.expire(now);
+        self.end_drops(now);
         self.recent = lookback(&series).to_vec();
     }
 
-    /// Whether retention must keep the snapshot with this ID.
-    #[must_use]
-    pub fn is_exempt(&self, id: &SnapshotId) -> bool {
-        self.exempt.iter().any(|exemption| exemption.backup.id == *id)
+    /// Exempts the backups that a loss names, which are `lost`, and ends exemptions. `term_of` is the term that the
+    /// facts give a backup now. Call [`Self::update`] first.
+    pub fn settle(
+        &mut self,
+        lost: &[Backup],
+        exists: impl Fn(&SnapshotId) -> bool,
+        term_of: impl Fn(&Backup) -> Term,
+        now: Timestamp,
+    ) {
+        for backup in lost {
+            if Some(backup.ended_at) > self.expired_through || term_of(backup) == Term::Open {
+                self.exempt(backup);
+            }
+        }
+
+        for e in &mut self.exempt {
+            e.term = match (e.term, term_of(&e.backup)) {
+                (Term::Accepted, _) | (Term::Until(_), Term::Accepted | Term::Until(_)) => e.term,
+                (Term::Open, term) | (Term::Until(_), term @ Term::Open) => term,
+            };
+            if e.dropped_after.is_none() {
+                e.recovered_at = (!e.backup.is_among(lost)).then(|| e.recovered_at.unwrap_or(now));
+            }
+            e.missing_since = (!exists(&e.backup.id)).then(|| e.missing_since.unwrap_or(now));
+        }
+
+        self.exempt.retain(|e| match e.term {
+            Term::Accepted => e
+                .missing_since
+                .is_none_or(|at| now.duration_since(at) < AWAITS_ADOPTION),
+            Term::Until(end) if end <= now => {
+                self.expired_through = self.expired_through.max(Some(e.backup.ended_at));
+                false
+            }
+            Term::Open | Term::Until(_) => !e.is_over(now),
+        });
+    }
+
+    /// The exemptions of the drops from which the source has not recovered for a week.
+    pub fn drops(&self) -> impl Iterator<Item = &Exemption> {
+        self.exempt.iter().filter(|e| e.dropped_after.is_some())
     }
 
     /// Whether a backup is missing from [`Self::recent`], which reaches back to the first backup until it is full.
@@ -139,10 +202,10 @@ impl SizeHistory {
 
     /// Starts or resets the recovery of each exempt backup that precedes `new`.
     fn track_recovery(&mut self, new: &Backup) {
-        self.expire(new.ended_at);
+        self.end_drops(new.ended_at);
 
         for exemption in &mut self.exempt {
-            if exemption.backup.ended_at < new.ended_at {
+            if exemption.dropped_after.is_some() && exemption.backup.ended_at < new.ended_at {
                 let since = exemption.recovered_at.unwrap_or(new.ended_at);
                 exemption.recovered_at = has_recovered(exemption.backup.bytes, new.bytes).then_some(since);
             }
@@ -157,9 +220,9 @@ impl SizeHistory {
     /// - For each of those two, the newest backup that has at least half its size.
     /// - The newest backup.
     ///
-    /// The choice ignores which backups exist. Otherwise a pruned backup that is adopted again would displace another one.
-    fn record_drop(&mut self, larger: &[&Backup], existing: &[Backup]) {
-        let previous_drop = self.exempt.iter().map(|e| e.dropped_after).max();
+    /// The choice ignores which backups exist. Otherwise adopting a pruned backup again would change it.
+    fn record_drop(&mut self, larger: &[&Backup]) {
+        let previous_drop = self.exempt.iter().filter_map(|e| e.dropped_after).max();
         let new = larger
             .iter()
             .filter(|backup| Some(backup.ended_at) > previous_drop);
@@ -167,85 +230,64 @@ impl SizeHistory {
             return;
         };
 
-        self.discard_earlier_drops(new_largest, existing);
-
         let largest = larger.iter().max_by_key(|backup| backup.bytes);
         for peak in largest.into_iter().chain([new_largest]) {
             let last_similar = larger
                 .iter()
                 .rfind(|backup| has_recovered(peak.bytes, backup.bytes));
             for backup in [peak].into_iter().chain(last_similar) {
-                self.exempt(backup, last.ended_at);
+                self.exempt_for_drop(backup, last);
             }
         }
-        self.exempt(last, last.ended_at);
-    }
-
-    /// Ends the exemptions from earlier drops in size, so that a source whose size alternates cannot disable retention.
-    /// `new_largest` is the largest backup that was taken after the previous drop and before the new one.
-    ///
-    /// The exemptions of one drop end together. They all stay if they include any of these backups:
-    ///
-    /// 1. A backup that is more than twice the size of `new_largest`, because the source has not regained its data. This
-    ///    applies to the largest [`MAX_UNRECOVERED`] such backups.
-    /// 2. The largest exempt backup.
-    /// 3. The largest exempt backup among the drops that still have a backup in `existing`. This differs from 2 if a user
-    ///    has deleted the larger backups, or if the policy has not adopted them yet.
-    /// 4. The newest backup that has at least half the size of the backup in 2 or 3. `kubectl holdfast doctor` reports it as
-    ///    the last good backup.
-    fn discard_earlier_drops(&mut self, new_largest: &Backup, existing: &[Backup]) {
-        let is_unrecovered = |e: &&Exemption| !has_recovered(e.backup.bytes, new_largest.bytes);
-        let mut unrecovered: Vec<_> = self.exempt.iter().filter(is_unrecovered).collect();
-        unrecovered.sort_by_key(|e| Reverse(e.backup.bytes));
-        unrecovered.truncate(MAX_UNRECOVERED);
-
-        let present = self.exempt.iter().filter(|e| e.backup.is_among(existing));
-        let drops_with_backup: Vec<_> = present.map(|e| e.dropped_after).collect();
-
-        // Among equal sizes, the exemption that was recorded first has priority.
-        let newest_first = self.exempt.iter().rev();
-        let largest = newest_first.clone().max_by_key(|e| e.backup.bytes);
-        let largest_with_backup = newest_first
-            .filter(|e| drops_with_backup.contains(&e.dropped_after))
-            .max_by_key(|e| e.backup.bytes);
-
-        let largest = largest.into_iter().chain(largest_with_backup);
-        let last_similar = largest.clone().filter(is_unrecovered).filter_map(|old| {
-            let all = self.exempt.iter();
-            all.filter(|e| has_recovered(old.backup.bytes, e.backup.bytes))
-                .max_by_key(|e| e.backup.ended_at)
-        });
-
-        let kept = unrecovered.into_iter().chain(largest).chain(last_similar);
-        let kept: Vec<_> = kept.map(|e| e.dropped_after).collect();
-        self.exempt.retain(|e| kept.contains(&e.dropped_after));
+        self.exempt_for_drop(last, last);
     }
 
     /// Exempts the largest existing one of the [`much_larger`] backups, if those that their drop exempts were deleted.
     fn exempt_substitute(&mut self, larger: &[&Backup], existing: &[Backup]) {
         let present = larger.iter().filter(|backup| backup.is_among(existing));
-        if present.clone().any(|backup| self.is_exempt(&backup.id)) {
+        if present
+            .clone()
+            .any(|backup| self.drops().any(|e| e.backup.id == backup.id))
+        {
             return;
         }
 
         if let Some((substitute, last)) = present.max_by_key(|backup| backup.bytes).zip(larger.last()) {
-            self.exempt(substitute, last.ended_at);
+            self.exempt_for_drop(substitute, last);
         }
     }
 
-    fn exempt(&mut self, backup: &Backup, dropped_after: Timestamp) {
-        if !self.is_exempt(&backup.id) {
+    fn position(&self, backup: &Backup) -> Option<usize> {
+        self.exempt.iter().position(|e| e.backup.id == backup.id)
+    }
+
+    fn exempt(&mut self, backup: &Backup) -> &mut Exemption {
+        let index = self.position(backup).unwrap_or_else(|| {
             self.exempt.push(Exemption {
                 backup: backup.clone(),
-                dropped_after,
-                recovered_at: None,
+                ..Exemption::default()
             });
+            self.exempt.len() - 1
+        });
+        &mut self.exempt[index]
+    }
+
+    /// `last` is the last backup before the drop.
+    fn exempt_for_drop(&mut self, backup: &Backup, last: &Backup) {
+        if Some(backup.ended_at) > self.expired_through
+            && let e @ Exemption {
+                dropped_after: None, ..
+            } = self.exempt(backup)
+        {
+            (e.dropped_after, e.recovered_at) = (Some(last.ended_at), None);
         }
     }
 
-    fn expire(&mut self, now: Timestamp) {
-        self.exempt
-            .retain(|e| e.recovered_at.is_none_or(|at| now.duration_since(at) < RECOVERY));
+    /// After a week at half its size, a source that shrinks has a new loss or none.
+    fn end_drops(&mut self, now: Timestamp) {
+        for exemption in self.exempt.iter_mut().filter(|e| e.is_over(now)) {
+            exemption.dropped_after = None;
+        }
     }
 }
 

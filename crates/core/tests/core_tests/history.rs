@@ -57,7 +57,7 @@ fn new_pvc(day: u8, volume_day: u8, event: Event) -> Volume {
     };
     Volume {
         created_at: at(day),
-        size_varies: false,
+        size_varies: None,
         provenance,
     }
 }
@@ -115,13 +115,13 @@ pub fn after(events: &[Event]) -> Facts {
                     .unwrap();
             }
             Accept => facts.accepted_before = evaluate(&facts, now).problems[0].accept_with,
-            AcceptAlways => facts.volume.as_mut().unwrap().size_varies = true,
+            AcceptAlways => facts.volume.as_mut().unwrap().size_varies = Some(true),
             Prune(of) => facts.backups.retain(|backup| backup.started_at != at(of)),
             Retain => {
                 let exempt = history.exemptions();
-                facts
-                    .backups
-                    .retain(|backup| exempt.backups.contains(&backup) || history.newest() == Some(backup));
+                facts.backups.retain(|backup| {
+                    exempt.reasons.contains_key(&backup.id) || history.newest() == Some(backup)
+                });
                 facts.sizes = exempt.sizes;
             }
             LoseCluster => {
@@ -311,9 +311,12 @@ fn retained(events: &[Event]) -> Vec<u64> {
 }
 
 #[test]
-fn retention_keeps_the_oldest_the_largest_and_the_newest_loss() {
-    let installations = [30, 20, 90, 40, 50, 60].map(|bytes| [Recreate, Own(bytes)]);
-    assert_eq!(retained(&installations.concat()), [30, 90, 50, 60]);
+fn retention_keeps_the_backup_before_every_loss() {
+    let sizes = [30, 20, 90, 40, 50, 60];
+    assert_eq!(
+        retained(&sizes.map(|bytes| [Recreate, Own(bytes)]).concat()),
+        sizes
+    );
     assert_eq!(
         retained(&[Own(900), Own(5), Recreate, Own(800), Own(0), Own(1)]),
         [900, 5, 800, 1]
@@ -321,11 +324,51 @@ fn retention_keeps_the_oldest_the_largest_and_the_newest_loss() {
 }
 
 #[test]
-fn accepted_loss_stays_exempt_until_an_open_one_needs_its_place() {
-    let accepted = [Own(90), Recreate, Accept, Own(20)];
-    assert_eq!(retained(&accepted), [90, 20]);
-    let later = [30, 40, 50].map(|bytes| [Recreate, Own(bytes)]).concat();
-    assert_eq!(retained(&[&accepted[..], &later].concat()), [20, 30, 40, 50]);
+fn accepted_loss_stays_exempt_whatever_follows() {
+    let recreated = [30, 40, 50].map(|bytes| [Recreate, Own(bytes)]).concat();
+    let regrown = vec![Own(900); 20];
+    let varying = [vec![AcceptAlways], vec![Own(20); 20]].concat();
+    let restored = [vec![Rollback(2)], vec![Own(800); 20]].concat();
+    for loss in [Recreate, Own(1)] {
+        for later in [&recreated, &regrown, &varying, &restored] {
+            let events = [&[Own(999), loss, Accept, Own(20)], &later[..]].concat();
+            assert_eq!(retained(&events)[0], 999, "{events:?}");
+        }
+    }
+
+    // The second backup is not a tenth of the first, but the volume has lost its data.
+    let halved = [Own(1000), Own(0), Own(900), Own(300), Accept];
+    assert_eq!(
+        retained(&[&halved[..], &[Own(300); 20]].concat()),
+        [1000, 900, 300]
+    );
+}
+
+#[test]
+fn expected_loss_is_exempt_for_thirty_days() {
+    for loss in [Recreate, Own(1)] {
+        // Each event and each run of retention takes a day.
+        let after_backups =
+            |count| retained(&[vec![AcceptAlways, Own(900), loss], vec![Own(2); count]].concat());
+        assert_eq!(
+            (after_backups(14), after_backups(15)),
+            (vec![900, 2], vec![2]),
+            "{loss:?}"
+        );
+    }
+}
+
+#[test]
+fn varying_size_outlasts_the_pvc_until_its_label_is_removed() {
+    let inherited = [AcceptAlways, Own(9), Recreate, Accept, Own(900), Own(900), Own(1)];
+    assert_eq!(kinds(&after(&inherited), at(20)), []);
+
+    for (events, label) in [(&inherited[..6], Some(false)), (&[AcceptAlways, Own(900)], None)] {
+        let mut facts = after(events);
+        facts.volume.as_mut().unwrap().size_varies = label;
+        facts.backups.push(take_backup(&facts, 10, 1));
+        assert_eq!(kinds(&facts, at(20)), [Kind::Shrunk], "{events:?}");
+    }
 }
 
 #[test]

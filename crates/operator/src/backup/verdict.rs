@@ -4,7 +4,7 @@
 //! for that decision, and formats the result.
 
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention::{backup_interval, charged, counts, is_recent_safety_backup, keep};
+use crate::cache::retention::{Input, backup_interval, counts, is_recent_safety_backup};
 use crate::cache::unmanaged::{self, Advice, Selector};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Context;
@@ -212,6 +212,7 @@ impl Facts<'_> {
             histories.entry(key).or_default().push(view);
         }
 
+        let input = Input::of_policy(&self.ctx.cache, policy, self.now);
         let mut sources = Vec::new();
         if !policy.spec.suspend {
             let mut schedules = self.ctx.cache.schedules_of(policy);
@@ -223,7 +224,7 @@ impl Facts<'_> {
                 sources.push(Source {
                     interval: (!schedules.is_empty() || !unfinished.is_empty()).then_some(interval),
                     unfinished: unfinished.iter().filter(|view| target.covers(view)).count(),
-                    ..self.source(policy, history.unwrap_or_default())
+                    ..self.source(policy, &input, history.unwrap_or_default())
                 });
             }
         }
@@ -231,13 +232,13 @@ impl Facts<'_> {
         sources.extend(
             histories
                 .into_values()
-                .map(|history| self.source(policy, history)),
+                .map(|history| self.source(policy, &input, history)),
         );
         sources
     }
 
     /// Describes the backups of one source as if it were no longer backed up.
-    fn source(&self, policy: &SnapshotPolicy, mut history: Vec<&SnapshotView>) -> Source {
+    fn source(&self, policy: &SnapshotPolicy, input: &Input, mut history: Vec<&SnapshotView>) -> Source {
         history.sort_by_key(|view| view.started_at());
         let last_good = history
             .iter()
@@ -245,7 +246,7 @@ impl Facts<'_> {
 
         let mut backups = Vec::new();
         for (index, view) in history.iter().enumerate() {
-            if let Some(mut completed) = charged(policy, view, self.now)
+            if let Some(mut completed) = input.charged(view)
                 && let Some(record) = self.record(view)
             {
                 completed.uid = view.name_any();
@@ -267,7 +268,7 @@ impl Facts<'_> {
             && policy.spec.default_deletion_policy == DeletionPolicy::Delete;
         Source {
             backups,
-            keep: frees_quota.then(|| policy.spec.retention.as_ref().map(keep).unwrap_or_default()),
+            keep: frees_quota.then(|| input.keep.unwrap_or_default()),
             ..Source::default()
         }
     }

@@ -9,7 +9,7 @@ use super::adopted;
 use super::index::{Ambiguities, Protection};
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention;
+use crate::cache::retention::{Facts, Input};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::adoption;
 use crate::repository_state::journal::{Entries, Entry};
@@ -22,7 +22,6 @@ use holdfast_core::catalog::adopt::{
 };
 use holdfast_core::deletion::Policy;
 use holdfast_core::history::Origin;
-use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::SourceId;
@@ -386,20 +385,22 @@ fn pruned_immediately(
         return BTreeSet::new();
     }
 
-    let keep = adopter.policy.spec.retention.as_ref().map(retention::keep);
-    let mut all = retention::counted(&adopter.snapshots, inputs.now);
-    for entry in selected {
-        all.extend(retention::completed(
-            &adopted::view(inputs.repository, entry, inputs.now),
-            inputs.now,
-        ));
+    let mut facts = Facts::of(&adopter.policy, &adopter.snapshots);
+    for adoptee in selected {
+        facts.sizes.extend(adoptee.journal_entry.sizes.as_deref());
+        facts
+            .snapshots
+            .push(Arc::new(adopted::view(inputs.repository, adoptee, inputs.now)));
     }
-    let pruned: BTreeSet<String> = retain(&all, keep.as_ref()).prune.into_iter().collect();
+    let pruned: BTreeSet<_> = Input::new(facts, |_| None, inputs.now)
+        .retain()
+        .prune
+        .into_iter()
+        .collect();
 
     selected
         .iter()
-        .filter(|adoptee| !may_prune_at_once(inputs, adoptee) && !is_exempt(adoptee))
-        .filter(|adoptee| !is_recent_safety_backup(adoptee.listed, inputs.now))
+        .filter(|adoptee| !may_prune_at_once(inputs, adoptee))
         .map(|adoptee| adoptee.listed.snapshot_id.clone())
         .filter(|id| pruned.contains(&adopted::uid(id)))
         .collect()
@@ -414,16 +415,6 @@ fn may_prune_at_once(inputs: &Inputs<'_>, adoptee: &Adoptee<'_>) -> bool {
         Origin::OtherCluster | Origin::OtherTool | Origin::NamedCluster | Origin::OtherNamespace => false,
     };
     is_allowed && adoptee.deletion_policy == DeletionPolicy::Delete
-}
-
-/// Whether the snapshot's deleted policy kept it because its PVC has lost the data.
-fn is_exempt(adoptee: &Adoptee<'_>) -> bool {
-    let mut exempt = adoptee.journal_entry.sizes.iter().flat_map(|sizes| &sizes.exempt);
-    exempt.any(|backup| backup.id == adoptee.listed.snapshot_id)
-}
-
-fn is_recent_safety_backup(listed: &ListedSnapshot, now: Timestamp) -> bool {
-    listed.metadata.safety && now.duration_since(listed.start_time) < retention::SAFETY_BACKUP_RETENTION
 }
 
 fn origin(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Origin {

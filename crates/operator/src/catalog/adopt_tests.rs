@@ -221,9 +221,11 @@ fn policy_adopts_only_snapshots_of_its_exact_source() {
     assert_ne!(name, discovered::name(&repository, &"mine".into()));
     // Retention and deletion treat it like any other Snapshot of the policy.
     let view = &cached(&repository, &plan)[0];
-    let counted = retention::counted(std::slice::from_ref(view), at(STARTED));
-    assert_eq!(counted.len(), 1);
-    assert_eq!(counted[0].ended_at, at(STARTED - 3 * DAY));
+    assert!(retention::counts(view));
+    assert_eq!(
+        retention::ended_at(view, at(STARTED)),
+        Some(at(STARTED - 3 * DAY))
+    );
     assert_eq!(view.recorded_unique_id(), Some(&"unique".into()));
     assert_eq!(view.recorded_repository(), Some(repository.key.clone()));
     assert_eq!(view.policy(), Some(ObjectKey::new("a", "p")));

@@ -105,8 +105,8 @@ impl Limits {
 /// the limits must not hide these.
 fn essential(of_source: &[&ListedSnapshot]) -> Vec<SnapshotId> {
     let history = history_of(of_source);
-    let kept = history.exemptions().backups.into_iter().chain(history.newest());
-    kept.map(|backup| backup.id.clone()).collect()
+    let newest = history.newest().map(|backup| backup.id.clone());
+    history.exemptions().reasons.into_keys().chain(newest).collect()
 }
 
 /// The history that the listed snapshots of one PVC show.

@@ -60,12 +60,13 @@ pub enum Coverage {
 }
 
 /// Copies the acceptance in `facts` to the PVC's newest Snapshot, where a tenant can read it, and returns the value for
-/// the repository.
+/// the repository. `is_expected` means that the operator has just accepted the loss by itself.
 pub async fn copy(
     ctx: &Context,
     pvc: &Pvc,
     facts: &Facts,
     coverage: Coverage,
+    is_expected: bool,
 ) -> Result<Option<Timestamp>, Error> {
     let Some((mut value, newest)) = facts.accepted_before.zip(facts.backups.last()) else {
         return Ok(None);
@@ -108,7 +109,10 @@ pub async fn copy(
         if accepted_before(&view.metadata).is_some_and(|accepted| accepted > limit)
             || (!has_copy && view.name_any() == newest.name)
         {
-            let patch = json!({ "metadata": { "annotations": { names::LOSS_ACCEPTED: value } } });
+            let mut patch = json!({ "metadata": { "annotations": { names::LOSS_ACCEPTED: value } } });
+            if is_expected {
+                patch["metadata"]["annotations"][names::LOSS_EXPECTED] = json!("true");
+            }
             ctx.writer.update(&**view, patch).await?;
             has_copy = true;
         }

@@ -174,13 +174,14 @@ impl Tracker {
             facts.backups = vec![newest.clone()];
         }
 
+        let by_user = facts.accepted_before;
         let coverage = if !is_protected && accept_if_retired(&mut facts, pvc.state.as_deref()) {
             Coverage::FutureDeletion
         } else {
             Coverage::PastLosses
         };
         let copied = match sets.accept_scale_in(ctx, &key, &mut facts).await {
-            Ok(()) => acceptance::copy(ctx, &pvc, &facts, coverage).await,
+            Ok(()) => acceptance::copy(ctx, &pvc, &facts, coverage, facts.accepted_before > by_user).await,
             Err(error) => Err(error),
         };
         let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last())).await;

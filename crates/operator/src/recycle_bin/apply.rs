@@ -5,10 +5,10 @@
 
 use super::undelete::{Placement, caused_prunes, undeleted};
 use super::{Action, Findings, ReviewInputs};
+use crate::cache::CachedNamespace;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::recycle_bin::policy_key;
 use crate::cache::views::SnapshotView;
-use crate::cache::{CachedNamespace, retention};
 use crate::context::{Context, Error};
 use crate::deletion::member_status::{StatusUpdate, Written};
 use crate::deletion::queue::{ObservedQueue, Uncached};
@@ -300,7 +300,7 @@ fn is_being_pinned(ctx: &Context, view: &SnapshotView) -> bool {
 /// Pins the policy's Snapshots whose UID is in `pruned`. Returns false if a write conflicts or is rejected.
 async fn pin_displaced(ctx: &Context, policy: &ObjectKey, pruned: &BTreeSet<String>) -> Result<bool, Error> {
     for view in ctx.cache.snapshots_of_policy(policy) {
-        if !pruned.contains(view.uid()) || retention::is_recent_safety_backup(&view, ctx.clock.now()) {
+        if !pruned.contains(view.uid()) {
             continue;
         }
 

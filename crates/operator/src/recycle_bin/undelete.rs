@@ -1,8 +1,8 @@
 //! Builds the Snapshot that replaces an undeleted bin entry (`docs/design/bin.md#undeleting`).
 
-use crate::cache::keys::ObjectKey;
+use crate::cache::Cache;
+use crate::cache::retention::Input;
 use crate::cache::views::SnapshotStatusView;
-use crate::cache::{Cache, retention};
 use holdfast_api::bin::BinnedSnapshot;
 use holdfast_api::conditions::{self, ConditionStatus, Kstatus, Reason};
 use holdfast_api::hooks::HooksStatus;
@@ -12,7 +12,6 @@ use holdfast_api::snapshot::{
 };
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
 use holdfast_core::jobs::job_name;
-use holdfast_core::retention::retain;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
@@ -49,18 +48,14 @@ pub fn caused_prunes(
     entries: &[Arc<DeletedSnapshot>],
     now: Timestamp,
 ) -> BTreeSet<String> {
-    let mut all = retention::counted(&cache.snapshots_of_policy(&ObjectKey::of(policy)), now);
-    let keep = policy.spec.retention.as_ref().map(retention::keep);
-    let before: BTreeSet<_> = retain(&all, keep.as_ref()).prune.into_iter().collect();
+    let mut input = Input::of_policy(cache, policy, now);
+    let before: BTreeSet<_> = input.retain().prune.into_iter().collect();
 
-    let requested = entries.iter().filter(|entry| !entry.is_wanted_by_retention());
-    all.extend(requested.filter_map(|entry| retention::undeleted(entry, now)));
-
-    retain(&all, keep.as_ref())
-        .prune
-        .into_iter()
-        .filter(|uid| !before.contains(uid))
-        .collect()
+    for entry in entries.iter().filter(|entry| !entry.is_wanted_by_retention()) {
+        input.backups.extend(input.of_entry(entry));
+    }
+    let pruned = input.retain().prune.into_iter();
+    pruned.filter(|uid| !before.contains(uid)).collect()
 }
 
 fn annotations(entry: &DeletedSnapshot, now: Timestamp) -> BTreeMap<String, String> {

@@ -3,18 +3,18 @@
 //! Mass-deletion protection uses the annotation to distinguish these deletions from external ones
 //! (`docs/design/retention.md#prune-annotations`). Also has the preconditions of a prune that several features check.
 
-use crate::cache::retention::{completed, counts, group};
+use crate::cache::retention::{counts, ended_at, group};
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::bin::Cause;
 use holdfast_api::names::{KEPT_SNAPSHOT_IDS, PRUNE_CAUSE, PRUNED_AT, PRUNED_BY};
 use holdfast_api::shared::DeletionPolicy;
-use holdfast_core::retention::Completed;
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_runtime::write::WriteError;
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 // Values of the `pruned-by` annotation.
@@ -74,18 +74,17 @@ pub fn remaining_ids(
         return Vec::new();
     };
 
-    let mut remaining: Vec<Completed> = snapshots
+    let is_complete = |view: &SnapshotView| !view.is_partial() && !view.is_safety_backup();
+    let mut remaining: Vec<_> = snapshots
         .iter()
-        .filter(|s| counts(s))
-        .filter_map(|s| completed(s, now))
-        .filter(|s| {
-            s.group == pruned_group && (pruned.is_partial() || pruned.is_safety_backup() || !s.supplementary)
-        })
+        .filter(|s| counts(s) && group(s).as_ref() == Some(&pruned_group))
+        .filter(|s| is_complete(s) || !is_complete(pruned))
+        .filter_map(|s| Some((Reverse(ended_at(s, now)?), s.snapshot_id()?)))
         .collect();
 
-    remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
-    remaining.dedup_by(|a, b| a.id == b.id);
-    remaining.into_iter().map(|s| s.id).collect()
+    remaining.sort();
+    remaining.dedup_by_key(|(_, id)| *id);
+    remaining.into_iter().map(|(_, id)| id.clone()).collect()
 }
 
 /// Whether the policy is adopting existing snapshots, which pauses retention.

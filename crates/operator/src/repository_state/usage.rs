@@ -4,7 +4,7 @@
 use super::binned::entries_named;
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::recycle_bin::SourceKey;
-use crate::cache::retention::SAFETY_BACKUP_RETENTION;
+use crate::cache::retention;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, Term};
 use crate::context::{Context, Error};
@@ -144,12 +144,10 @@ pub fn safety_backup_refusal(ctx: &Context, namespace: &str, policies: &str) -> 
 }
 
 fn safety_until(view: &SnapshotView) -> Option<Timestamp> {
-    if !view.is_safety_backup() || view.is_kept_by_pin() {
+    if view.is_kept_by_pin() {
         return None;
     }
-    // A tenant can falsify the start, and can renew the creation time by undeleting the backup.
-    let taken_at = view.started_at().min(view.creation_timestamp()?.0);
-    taken_at.checked_add(SAFETY_BACKUP_RETENTION).ok()
+    retention::safety_until(view, Timestamp::MAX)
 }
 
 /// Describes a bin entry under the name of its Snapshot, so that a change to either makes quota accounting read both.

@@ -6,9 +6,7 @@ use super::{exempt, returns};
 use crate::cache::Cache;
 use crate::cache::health::PvcState;
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention::{
-    completed, counts, ended_at, group, is_policy_managed, is_recent_safety_backup, keep,
-};
+use crate::cache::retention::{Facts, Input, counts, ended_at, group, is_policy_managed, keep, sizes_of};
 use crate::cache::views::SnapshotView;
 use crate::identity::{self, IdentityError, Resolved};
 use crate::repository_state::prune::{BY_RETENTION, Prune, is_adopting, missing_deletion_policy};
@@ -20,7 +18,7 @@ use holdfast_api::policy::SourceSizes;
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions, names};
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::Reason;
-use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, justify, pruned_by};
+use holdfast_core::retention::{self, Completed, Retained, justify, pruned_by};
 use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use std::cell::LazyCell;
@@ -145,8 +143,6 @@ pub struct PolicyDecision {
     pub shrank: Option<String>,
     /// The updated `status.retention.sizes`.
     pub sizes: Vec<SourceSizes>,
-    /// The updated `status.retention.exemptBackups`.
-    pub exempt_backups: Vec<SnapshotId>,
     /// Whether `prune` lacks some of the Snapshots that the rules no longer keep, because they have to wait.
     pub postponed: bool,
     /// The retention result for each Snapshot.
@@ -207,10 +203,6 @@ pub fn observe_targets(
 pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
     let policy = &facts.policy;
     let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
-    let stored = policy
-        .status
-        .as_ref()
-        .and_then(|status| status.retention.as_ref());
     let mut decision = PolicyDecision {
         ready: true,
         stalled: false,
@@ -228,10 +220,7 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
         evaluated: false,
         identity_held: None,
         shrank: None,
-        sizes: stored.map(|status| status.sizes.clone()).unwrap_or_default(),
-        exempt_backups: stored
-            .map(|status| status.exempt_backups.clone())
-            .unwrap_or_default(),
+        sizes: sizes_of(policy).cloned().collect(),
         postponed: false,
         retained: Retained::default(),
         stale_prunes: facts
@@ -303,24 +292,18 @@ fn plan_prunes(
         return;
     }
 
-    let keep = facts.policy.spec.retention.as_ref().map(keep);
-    let earlier_data = exempt::decide(facts, decision, now).into_iter();
-    let safety_backups = active.iter().filter(|view| is_recent_safety_backup(view, now));
-    let exempt: BTreeMap<String, KeepReason> = earlier_data
-        .map(|uid| (uid, KeepReason::EarlierData))
-        .chain(safety_backups.map(|view| (view.uid().to_owned(), KeepReason::SafetyBackup)))
-        .collect();
+    let known = Facts {
+        pruned: exempt::returnable(facts, now),
+        ..Facts::of(&facts.policy, &facts.snapshots)
+    };
+    let input = Input::new(known, |pvc| facts.volumes.get(pvc).cloned(), now);
+    decision.sizes = exempt::sizes(&facts.policy, &input, now);
+    decision.shrank = exempt::describe(facts, &input);
 
-    let mut completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
-    for snapshot in &mut completed {
-        snapshot.pinned |= exempt.contains_key(&snapshot.uid);
-    }
-    let mut retained = retention::retain(&completed, keep.as_ref());
-    explain_exemptions(&mut retained, active, &exempt);
-
-    let kept = justify::kept_ids(&completed, &retained);
+    let retained = input.retain();
+    let kept = justify::kept_ids(&input.backups, &retained);
     // Evaluates retention a second time, so it is built only for a prune.
-    let causes = LazyCell::new(|| Causes::new(&facts.policy, active, &completed));
+    let causes = LazyCell::new(|| Causes::new(&facts.policy, active, &input.backups));
     let by_uid: BTreeMap<&str, &Arc<SnapshotView>> = active.iter().map(|s| (s.uid(), *s)).collect();
     decision.prune = retained
         .prune
@@ -333,8 +316,8 @@ fn plan_prunes(
             Some(Prune { view, kept, cause })
         })
         .collect();
-    decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
-    decision.returning = returns::decide(facts, &completed, keep.as_ref(), &decision.exempt_backups, now);
+    decision.inherited_prunes = inherited_prunes(facts, &input);
+    decision.returning = returns::decide(facts, &input);
     // If the rules keep an adopted backup, its earlier prune says nothing about the next one.
     let readopted = active.iter().filter(|view| was_routine_prune(view));
     decision
@@ -344,22 +327,6 @@ fn plan_prunes(
     decision.evaluated = true;
 
     postpone_prunes(facts, decision);
-}
-
-/// Retention treats an exempt Snapshot as pinned. This reports its exemption as the reason instead.
-fn explain_exemptions(
-    retained: &mut Retained,
-    active: &[&Arc<SnapshotView>],
-    exempt: &BTreeMap<String, KeepReason>,
-) {
-    for view in active {
-        let Some(exemption) = exempt.get(view.uid()) else {
-            continue;
-        };
-        let reasons = retained.why.entry(view.uid().to_owned()).or_default();
-        reasons.retain(|reason| *reason != KeepReason::Pinned || view.is_kept_by_pin());
-        reasons.insert(*exemption);
-    }
 }
 
 /// Removes the prunes that have to wait from the decision.
@@ -477,12 +444,7 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
 
 /// After an upgrade from Kopiur, finds its unfinished prunes that this policy agrees with
 /// (`docs/design/retention.md#prune-annotations`). Only Snapshots that are not terminating can justify them.
-fn inherited_prunes(
-    facts: &PolicyFacts,
-    live: &[Completed],
-    keep: Option<&Keep>,
-    now: Timestamp,
-) -> Vec<Prune> {
+fn inherited_prunes(facts: &PolicyFacts, input: &Input) -> Vec<Prune> {
     let inherited: Vec<&Arc<SnapshotView>> = facts
         .snapshots
         .iter()
@@ -492,9 +454,9 @@ fn inherited_prunes(
         return Vec::new();
     }
 
-    let mut all = live.to_vec();
-    all.extend(inherited.iter().filter_map(|s| completed(s, now)));
-    let retained = retention::retain(&all, keep);
+    let mut all = input.backups.clone();
+    all.extend(inherited.iter().filter_map(|s| input.of_snapshot(s)));
+    let retained = retention::retain(&all, input.keep.as_ref());
     let kept = justify::kept_ids(&all, &retained);
 
     inherited
@@ -504,7 +466,7 @@ fn inherited_prunes(
             let ids: Vec<&str> = kept
                 .get(&group(view)?)?
                 .iter()
-                .filter(|id| live.iter().any(|snapshot| snapshot.id == **id))
+                .filter(|id| input.backups.iter().any(|snapshot| snapshot.id == **id))
                 .map(SnapshotId::as_str)
                 .collect();
             (!ids.is_empty()).then(|| Prune {

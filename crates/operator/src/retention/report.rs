@@ -60,7 +60,6 @@ pub async fn update(
         retention.applied_rules.clone_from(&policy.spec.retention);
     }
     retention.sizes.clone_from(&decision.sizes);
-    retention.exempt_backups.clone_from(&decision.exempt_backups);
 
     let mut identities = identities(facts, &before).into_iter();
     status.resolved = identities.next();

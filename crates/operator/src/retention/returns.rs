@@ -3,14 +3,13 @@
 
 use super::decide::PolicyFacts;
 use crate::cache::keys;
+use crate::cache::retention::Input;
 use crate::cache::views::SnapshotView;
-use crate::cache::{Cache, Term, retention};
+use crate::cache::{Cache, Term};
 use crate::repository_state::binned::storage_id;
 use holdfast_api::listing::Listing;
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy};
-use holdfast_core::retention::{Completed, Keep, retain};
-use holdfast_protocol::ids::SnapshotId;
-use jiff::Timestamp;
+use holdfast_core::retention::retain;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -40,15 +39,8 @@ pub(super) fn awaiting_adoption(
     views
 }
 
-/// The entries that are `exempt`, or that `keep` keeps among the `managed` and the pruned backups. Includes those that are
-/// already returning.
-pub(super) fn decide(
-    facts: &PolicyFacts,
-    managed: &[Completed],
-    keep: Option<&Keep>,
-    exempt: &[SnapshotId],
-    now: Timestamp,
-) -> Vec<Arc<DeletedSnapshot>> {
+/// The entries that retention keeps among the managed and the pruned backups. Includes those that are already returning.
+pub(super) fn decide(facts: &PolicyFacts, input: &Input) -> Vec<Arc<DeletedSnapshot>> {
     let prunes = facts
         .binned
         .iter()
@@ -69,27 +61,23 @@ pub(super) fn decide(
         .iter()
         .filter(|entry| !entry.is_prune() && entry.spec.snapshot.deleted_at > last_prune);
 
-    let mut all = managed.to_vec();
-    all.extend(in_transit.filter_map(|view| retention::completed(view, now)));
+    let mut all = input.backups.clone();
+    all.extend(in_transit.filter_map(|view| input.of_snapshot(view)));
     all.extend(
         prunes
             .clone()
             .chain(deleted)
-            .filter_map(|entry| retention::undeleted(entry, now)),
+            .filter_map(|entry| input.of_entry(entry)),
     );
 
     // A backup that enters or leaves the bin has two objects for a moment.
     let mut ids = BTreeSet::new();
     all.retain(|backup| ids.insert(backup.id.clone()));
     // Retention never prunes the last backup of a source, so a user has deleted the history of one that has none.
-    let groups: BTreeSet<_> = managed.iter().map(|backup| &backup.group).collect();
+    let groups: BTreeSet<_> = input.backups.iter().map(|backup| &backup.group).collect();
     all.retain(|backup| groups.contains(&backup.group));
 
-    for backup in &mut all {
-        backup.pinned |= exempt.contains(&backup.id);
-    }
-
-    let kept = retain(&all, keep).why;
+    let kept = retain(&all, input.keep.as_ref()).why;
     prunes
         .filter(|entry| kept.contains_key(&entry.spec.snapshot.uid))
         .cloned()

@@ -18,7 +18,7 @@ const ENDLESS: i64 = 1 << 40;
 /// A charged backup that a policy manages.
 #[derive(Debug, Clone)]
 pub struct Backup {
-    /// `uid` is the Snapshot's name. `pinned` is also set if the backup is kept for a loss, or if its deletion frees nothing.
+    /// `uid` is the Snapshot's name. It also counts as pinned if its deletion frees nothing.
     pub completed: Completed,
     /// The charge. Data that several backups share is charged to the newest of them.
     pub bytes: i64,
@@ -368,7 +368,7 @@ fn count(number: usize) -> i64 {
 
 impl Backup {
     fn is_dispensable(&self) -> bool {
-        !self.completed.pinned && !self.is_last_good
+        self.completed.kept_for.is_empty() && !self.is_last_good
     }
 }
 
@@ -383,7 +383,10 @@ impl Source {
         };
         let keep = self.keep?;
 
-        let unpinned = self.backups.iter().filter(|backup| !backup.completed.pinned);
+        let unpinned = self
+            .backups
+            .iter()
+            .filter(|backup| backup.completed.kept_for.is_empty());
         let mut times: Vec<_> = unpinned.map(|backup| backup.completed.ended_at).collect();
         let pinned = present - count(times.len());
         times.extend(std::iter::repeat_n(now, self.unfinished));

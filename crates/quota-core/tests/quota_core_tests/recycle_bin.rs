@@ -147,9 +147,8 @@ impl World {
                 id: time.to_string().into(),
                 group: String::new(),
                 ended_at: t(time),
-                pinned: false,
                 supplementary: false,
-                vanished: false,
+                ..Completed::default()
             })
             .collect();
         retain(&completed, Some(&self.keep)).prune

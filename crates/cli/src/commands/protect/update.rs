@@ -207,7 +207,12 @@ fn suspension_note(namespace: &str, kind: &str, name: &str) -> String {
 
 /// Says what the new retention rules of `policy` do to its backups.
 fn pruning_warning(state: &NamespaceState, policy: &SnapshotPolicy) -> String {
-    let outcomes = retention::preview(policy, state.inventory.iter(), clock::now());
+    let outcomes = retention::preview(
+        policy,
+        state.inventory.iter(),
+        &state.inventory.pvcs,
+        clock::now(),
+    );
     let pruned = outcomes.iter().filter(|outcome| outcome.kept_by.is_empty());
     let extent = if outcomes.is_empty() {
         " once the policy has adopted them".to_owned()

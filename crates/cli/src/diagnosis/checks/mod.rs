@@ -4,6 +4,7 @@ mod auto_protect;
 mod conditions;
 mod coverage;
 pub mod empty_starts;
+mod exemptions;
 mod ignore_files;
 pub mod ignore_rules;
 mod moves;
@@ -50,6 +51,10 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         repositories::findings(inventory),
         conditions::findings(&index, &volumes, now),
         pruned_history::findings(&index),
+        volumes
+            .iter()
+            .filter_map(|volume| exemptions::finding(&index, volume, now))
+            .collect(),
         restore_tests::findings(inventory, now),
         auto_protect::failing(inventory, now).into_iter().collect(),
         auto_protect::redundant(inventory, &volumes),

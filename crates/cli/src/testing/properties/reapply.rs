@@ -207,18 +207,22 @@ async fn disturb(app: &mut App, disturbance: &Disturbance, to_pin: Option<&str>)
     }
 }
 
+/// Removes each acceptance that finds no loss, because an acceptance in only the second run would be another history.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn run(history: &History, is_disturbed: bool) -> Outcome {
+async fn run(history: &mut History, is_disturbed: bool) -> Outcome {
     let mut app = App::new(history.scope, history.rules.clone()).await;
 
-    for (index, period) in history.periods.iter().enumerate() {
+    for (index, period) in history.periods.iter_mut().enumerate() {
         std::eprintln!("[{:.0}] disturbed: {is_disturbed}, {period:?}", app.env.now());
         let newest = format!("v{index}");
         match period.event {
             Event::None | Event::Pin => {}
             Event::RecreatePvc => app.recreate_pvc().await,
-            // There may be nothing to accept.
-            Event::Accept => drop(app.env.run("accept pvc/data").await),
+            Event::Accept => {
+                if !app.env.run("accept pvc/data").await.text.contains("Accepted") {
+                    period.event = Event::None;
+                }
+            }
         }
 
         let to_pin = (period.event == Event::Pin).then_some(newest.as_str());
@@ -250,8 +254,9 @@ async fn run(history: &History, is_disturbed: bool) -> Outcome {
 }
 
 fn check(history: &History) {
-    let undisturbed = run(history, false);
-    let disturbed = run(history, true);
+    let mut history = history.clone();
+    let undisturbed = run(&mut history, false);
+    let disturbed = run(&mut history, true);
 
     let both = format!("undisturbed: {undisturbed:?}\ndisturbed: {disturbed:?}");
     assert!(

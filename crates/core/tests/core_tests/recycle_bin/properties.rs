@@ -69,9 +69,8 @@ impl Source {
             id: id.into(),
             group: String::new(),
             ended_at,
-            pinned: false,
             supplementary: false,
-            vanished: false,
+            ..Completed::default()
         });
     }
 

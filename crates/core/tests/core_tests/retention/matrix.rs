@@ -94,7 +94,12 @@ fn letter(why: KeepReason) -> char {
         KeepReason::Annual => 'a',
         KeepReason::Pinned => 'P',
         KeepReason::SameSnapshot => '=',
-        KeepReason::EarlierData | KeepReason::SafetyBackup => '!',
+        KeepReason::LastGood
+        | KeepReason::Newest
+        | KeepReason::EarlierData
+        | KeepReason::AcceptedLoss
+        | KeepReason::ExpectedLoss
+        | KeepReason::SafetyBackup => '!',
     }
 }
 
@@ -104,9 +109,8 @@ fn snapshot(name: &str, ended_at: Timestamp) -> Completed {
         id: format!("id-{name}").into(),
         group: "source".into(),
         ended_at,
-        pinned: false,
         supplementary: false,
-        vanished: false,
+        ..Completed::default()
     }
 }
 
@@ -176,8 +180,8 @@ fn a_machine_that_was_off_for_twenty_days() {
 #[test]
 fn pinned_vanished_and_recorded_twice() {
     let mut history = every(24, "2026-02-01T02:00:00Z", 20);
-    history[2].pinned = true;
-    history[17].vanished = true;
+    history[2].kept_for.insert(KeepReason::Pinned);
     history[4].id = history[19].id.clone();
+    history.remove(17);
     insta::assert_snapshot!(matrix(&history));
 }

@@ -1,5 +1,8 @@
 //! Tests of [`holdfast_core::retention`].
 
+mod doubtful;
 mod matrix;
+mod reapply;
 mod rules;
 mod shrink;
+mod source;

@@ -2,7 +2,7 @@
 
 use holdfast_core::retention::pruned_by::is_left_over;
 use holdfast_core::retention::recreated::{MAX_RECORDS, Pruned, pruned_at, record_prunes};
-use holdfast_core::retention::{Completed, Keep, Retained, retain};
+use holdfast_core::retention::{Completed, Keep, KeepReason, Retained, retain};
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
 
@@ -16,9 +16,8 @@ fn snapshot(name: &str, ended_at: &str) -> Completed {
         id: format!("id-{name}").into(),
         group: "source".into(),
         ended_at: at(ended_at),
-        pinned: false,
         supplementary: false,
-        vanished: false,
+        ..Completed::default()
     }
 }
 
@@ -85,10 +84,9 @@ fn a_tie_is_broken_by_id_and_not_by_the_order_of_the_list() {
 }
 
 #[test]
-fn pinned_snapshots_are_kept_and_vanished_are_ignored() {
-    let mut all = days(5);
-    all[0].pinned = true;
-    all[4].vanished = true;
+fn pinned_snapshots_are_kept() {
+    let mut all = days(4);
+    all[0].kept_for.insert(KeepReason::Pinned);
     let retained = retain(
         &all,
         Some(&Keep {
@@ -287,13 +285,13 @@ proptest! {
         };
         let all: Vec<Completed> = hours.iter().enumerate().map(|(n, (hour, pinned))| Completed {
             ended_at: at("2026-01-01T00:00:00") + SignedDuration::from_hours(*hour),
-            pinned: *pinned && n % 5 == 0,
+            kept_for: (*pinned && n % 5 == 0).then_some(KeepReason::Pinned).into_iter().collect(),
             ..snapshot(&n.to_string(), "2026-01-01T00:00:00")
         }).collect();
         let retained = retain(&all, Some(&policy));
         prop_assert_eq!(retained.keep.len() + retained.prune.len(), all.len());
         prop_assert!(all.is_empty() || !retained.keep.is_empty(), "something is always kept");
-        prop_assert!(all.iter().filter(|s| s.pinned).all(|s| retained.keep.contains(&s.uid)));
+        prop_assert!(all.iter().filter(|s| !s.kept_for.is_empty()).all(|s| retained.keep.contains(&s.uid)));
         let rest: Vec<Completed> = all.into_iter().filter(|s| retained.keep.contains(&s.uid)).collect();
         prop_assert!(retain(&rest, Some(&policy)).prune.is_empty());
     }

@@ -1,7 +1,7 @@
 //! Tests which snapshots retention keeps after a source shrank, by simulating backups of one source.
 
-use holdfast_core::retention::shrink::{Backup, SizeHistory};
-use holdfast_core::retention::{Completed, Keep, retain};
+use holdfast_core::retention::shrink::{Backup, SizeHistory, Term};
+use holdfast_core::retention::{Completed, Keep, KeepReason, retain};
 use jiff::{SignedDuration, Timestamp};
 
 const DAY: i64 = 24 * 60;
@@ -37,22 +37,30 @@ impl Source {
 
     fn reconcile(&mut self) {
         self.sizes.update(self.snapshots.clone(), self.now);
+        self.sizes.settle(&[], |_| true, |_| Term::Open, self.now);
         let completed = |b: &Backup| Completed {
             uid: b.id.to_string(),
             id: b.id.clone(),
             group: String::new(),
             ended_at: b.ended_at,
-            pinned: self.sizes.is_exempt(&b.id),
-            supplementary: false,
-            vanished: false,
+            kept_for: self
+                .is_exempt(b)
+                .then_some(KeepReason::EarlierData)
+                .into_iter()
+                .collect(),
+            ..Completed::default()
         };
         let completed: Vec<_> = self.snapshots.iter().map(completed).collect();
         let prune = retain(&completed, Some(&self.keep)).prune;
         self.snapshots.retain(|b| !prune.contains(&b.id.to_string()));
     }
 
+    fn is_exempt(&self, backup: &Backup) -> bool {
+        self.sizes.exempt.iter().any(|e| e.backup.id == backup.id)
+    }
+
     fn exempt(&self) -> Vec<u64> {
-        let exempt = self.snapshots.iter().filter(|b| self.sizes.is_exempt(&b.id));
+        let exempt = self.snapshots.iter().filter(|b| self.is_exempt(b));
         exempt.map(|b| b.bytes).collect()
     }
 }
@@ -85,28 +93,16 @@ fn exemption_ends_after_seven_uninterrupted_days_at_half_the_size() {
 }
 
 #[test]
-fn only_the_largest_and_the_most_recent_stay_exempt() {
+fn every_drop_stays_exempt_also_after_a_pin() {
     let mut source = Source::new();
     for peak in [0, 300, 400, 200] {
         source.backup(1, peak);
         (0..11).for_each(|_| source.backup(1, 0));
     }
-    assert_eq!(source.exempt(), [1000, 200]);
+    assert_eq!(source.exempt(), [1000, 300, 400, 200]);
     source.snapshots[0].id = "after-pinning".into();
     source.reconcile();
-    assert_eq!(source.exempt(), [1000, 200]);
-}
-
-#[test]
-fn drop_does_not_displace_one_that_is_more_than_twice_as_large() {
-    for empty_backups in [1, 11] {
-        let mut source = Source::new();
-        for peak in [0, 400, 50, 25] {
-            source.backup(1, peak);
-            (0..empty_backups).for_each(|_| source.backup(1, 0));
-        }
-        assert_eq!(source.exempt(), [1000, 400, 25]);
-    }
+    assert_eq!(source.exempt(), [1000, 300, 400, 200]);
 }
 
 #[test]
@@ -120,14 +116,14 @@ fn drop_exempts_the_largest_backup_since_the_previous_drop() {
 }
 
 #[test]
-fn ever_smaller_drops_keep_only_the_largest_and_the_most_recent() {
+fn ever_smaller_drops_all_stay_exempt() {
     let mut source = Source::new();
     let peaks: Vec<_> = (10..30).rev().map(|exponent| 3_u64.pow(exponent)).collect();
     for &peak in &peaks {
         source.backup(1, peak);
         source.backup(1, 0);
     }
-    assert_eq!(source.exempt(), [&peaks[..8], &peaks[19..]].concat());
+    assert_eq!(source.exempt(), [&[1000], &peaks[..]].concat());
 }
 
 /// `kubectl holdfast doctor` reports the backup of 900 bytes as the last good one, so retention must not prune it.
@@ -138,12 +134,12 @@ fn smaller_drop_does_not_displace_the_last_backup_of_about_the_largest_size() {
     for bytes in [1, 800, 1, 900, 150].into_iter().chain([1; 10]).chain([480, 1]) {
         source.backup(1, bytes);
     }
-    assert_eq!(source.exempt(), [1000, 900, 150, 480]);
+    assert_eq!(source.exempt(), [1000, 800, 900, 150, 480]);
 
     for bytes in [1; 10].into_iter().chain([700, 1]) {
         source.backup(1, bytes);
     }
-    assert_eq!(source.exempt(), [1000, 700]);
+    assert_eq!(source.exempt(), [1000, 800, 900, 150, 480, 700]);
 }
 
 #[test]

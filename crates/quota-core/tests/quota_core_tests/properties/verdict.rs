@@ -3,7 +3,7 @@
 
 use crate::support::{DIMENSIONS, NS, apply, t};
 use holdfast_core::recycle_bin::{self, Class, DEFAULT_WINDOW};
-use holdfast_core::retention::{Completed, Keep, retain};
+use holdfast_core::retention::{Completed, Keep, KeepReason, retain};
 use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, Remedies, Source, Verdict};
 use holdfast_quota_core::snapshots::{
@@ -163,7 +163,10 @@ impl World {
             world.delete(&[name], Class::Unusual);
         }
         for position in &scenario.pinned {
-            world.repository[position % count].completed.pinned = true;
+            world.repository[position % count]
+                .completed
+                .kept_for
+                .insert(KeepReason::Pinned);
         }
 
         world.limit = world.live_count().saturating_sub(scenario.shortfall).max(1) as i64;
@@ -192,9 +195,8 @@ impl World {
             uid: name,
             group: source.to_string(),
             ended_at: t(self.now),
-            pinned: false,
             supplementary: false,
-            vanished: false,
+            ..Completed::default()
         }
     }
 
@@ -333,7 +335,7 @@ impl World {
     fn dispensable(&self, source: usize) -> Vec<String> {
         let mut live = self.live(source);
         live.pop();
-        live.retain(|backup| !backup.pinned);
+        live.retain(|backup| backup.kept_for.is_empty());
         live.into_iter().map(|backup| backup.uid).collect()
     }
 

@@ -110,6 +110,9 @@ fn with_flags_set(value: &Value) -> Value {
     }
 }
 
+/// Fields that are no longer stored, because the operator derives them from the others.
+const DERIVED: [&str; 1] = ["/status/retention/exemptBackups"];
+
 /// Describes each value of `expected` that `actual` lacks. An absent value equals `false` and an empty collection.
 fn compare(path: &str, expected: &Value, actual: &Value, differences: &mut Vec<String>) {
     match (expected, actual) {
@@ -124,6 +127,7 @@ fn compare(path: &str, expected: &Value, actual: &Value, differences: &mut Vec<S
             }
         }
         (Value::Bool(false), Value::Null) => {}
+        (_, Value::Null) if DERIVED.iter().any(|field| path.ends_with(field)) => {}
         _ if expected == actual => {}
         _ => differences.push(format!("{path} is {actual} instead of {expected}")),
     }
