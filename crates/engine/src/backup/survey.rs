@@ -182,7 +182,8 @@ impl Survey {
 }
 
 /// The end of the path relative to `root`, with non-ASCII bytes escaped.
-pub(crate) fn display(root: &Path, path: &Path) -> String {
+#[must_use]
+pub fn display(root: &Path, path: &Path) -> String {
     let relative = path.strip_prefix(root).unwrap_or(path).as_os_str();
     let text = relative.as_encoded_bytes().escape_ascii().to_string();
     if text.is_empty() {

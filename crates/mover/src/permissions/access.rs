@@ -55,16 +55,16 @@ pub(crate) struct Entry {
 
 /// `root` and the files and directories under it that the Job's user can reach, except its system directories.
 pub(crate) fn entries(root: &Path) -> impl Iterator<Item = Entry> {
+    entries_of_any_type(root).filter(|entry| entry.metadata.is_dir() || entry.metadata.is_file())
+}
+
+pub(crate) fn entries_of_any_type(root: &Path) -> impl Iterator<Item = Entry> {
     // Only the root may be a symlink.
     let mut pending = vec![(root.to_owned(), root.metadata())];
 
     std::iter::from_fn(move || {
         while let Some((path, found)) = pending.pop() {
-            let found = match found {
-                Ok(found) if found.is_dir() || found.is_file() => found,
-                Ok(_) | Err(_) => continue,
-            };
-
+            let Ok(found) = found else { continue };
             if found.is_dir() {
                 let entries = fs::read_dir(&path).into_iter().flatten().flatten();
                 let entries =

@@ -177,6 +177,10 @@ fn plan_files<'a>(
     let changes = repository
         .plan_restore(snapshot, to, &options, meter)
         .map_err(|error| while_planning(error, repository, snapshot, item))?;
+    // The plan comes first, because its rejection can lead to another user.
+    if item.dry_run && item.check_safety_backup {
+        preflight::check_readable(to)?;
+    }
     // While the plan exists, the check shares its index and listings.
     if earlier.is_none() {
         preflight::check_data(repository, snapshot, item, TargetState::of(to)?)?;

@@ -1,11 +1,16 @@
-//! Checks, without changing the target, that the repository has the data that a restore needs
-//! (`docs/design/restores.md#checks-before-writing`).
+//! Checks, without changing the target, that the repository has the data that a restore needs, and that a rollback can
+//! back up the target first (`docs/design/restores.md#checks-before-writing`).
 
-use crate::failure::Failed;
+use crate::failure::{Failed, rejected};
 use crate::log::log;
-use crate::permissions::access;
+use crate::permissions::access::{self, Entry};
+use crate::permissions::credentials::{ROOT, current_user};
+use holdfast_core::restore::SKIP_SAFETY_BACKUP;
+use holdfast_engine::backup::survey;
 use holdfast_engine::{DataToRead, Repository, SnapshotInfo, TAG_METADATA, is_in_system_directory};
-use holdfast_protocol::restore::{DataCheck, RestoreItem};
+use holdfast_protocol::restore::{DataCheck, Rejection, RestoreItem};
+use rustix::fs::Access;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// Whether the restore target has data that a failed restore could destroy.
@@ -25,6 +30,29 @@ impl TargetState {
             Ok(Self::HasData)
         }
     }
+}
+
+/// Rejects a target with an entry that no engine could read in a safety backup, which excludes nothing.
+pub(crate) fn check_readable(to: &Path) -> Result<(), Failed> {
+    // `PATH_MAX`, less the `source_dir` of a cluster's UID with its slash, and the final NUL.
+    const MAX_PATH_BYTES: usize = 4096 - 52 - 1;
+
+    for Entry { path, metadata } in access::entries_of_any_type(to) {
+        let relative = path.strip_prefix(to).unwrap_or(&path);
+        // For the file of any other user, a backup tries again as that user.
+        let is_needed = metadata.is_file() && [ROOT, current_user()].contains(&metadata.uid());
+        let problem = if relative.as_os_str().len() > MAX_PATH_BYTES {
+            "its path is too long. Shorten it"
+        } else if is_needed && access::is_denied(&path, Access::READ_OK) {
+            "permission is denied. Make it readable"
+        } else {
+            continue;
+        };
+        let name = survey::display(to, &path);
+        let message = format!("the safety backup could not read {name}: {problem}. {SKIP_SAFETY_BACKUP}");
+        return Err(rejected(Rejection::TargetUnsuitable, message));
+    }
+    Ok(())
 }
 
 /// Checks that the snapshot's data can be read, if a restore that fails midway would do harm

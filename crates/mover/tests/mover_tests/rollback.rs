@@ -60,9 +60,7 @@ fn dry_run(fixture: &Fixture, chosen: &TakenSnapshot) -> Operation {
     let mut item = replace_volume(fixture, chosen);
     item.dry_run = true;
     item.exclusive = true;
-    if fixture.engine == EngineKind::Kopia {
-        item.check_safety_backup = true;
-    }
+    item.check_safety_backup = true;
     Operation::Restore { item }
 }
 

@@ -1,7 +1,8 @@
 //! Tests rollbacks and other restores of files whose names or times are at the filesystem's limits.
 
 use super::{
-    backup, edit_in_place, first_byte, replace_volume, restore, roll_back, safety_backup, succeeded, take,
+    backup, dry_run, edit_in_place, first_byte, replace_volume, restore, roll_back, safety_backup, succeeded,
+    take,
 };
 use crate::restores::restore_item;
 use crate::support::{Fixture, on_both_engines, random_bytes};
@@ -15,6 +16,8 @@ on_both_engines! {
     |engine| engine;
     longest_names_are_restored_into_a_volume_with_data, "slow, needs kopia";
     longest_path_is_rolled_back_and_a_longer_one_fails_the_dry_run, "slow, needs kopia";
+    path_that_is_too_long_for_the_safety_backup_fails_the_dry_run, "slow, needs kopia";
+    file_that_the_safety_backup_cannot_read_fails_the_dry_run: "slow, needs root", "slow, needs kopia, root";
 }
 
 #[test]
@@ -98,6 +101,48 @@ fn longest_path_is_rolled_back_and_a_longer_one_fails_the_dry_run(engine: Engine
     item.exclusive = true;
     let run = fixture.run(Operation::Restore { item });
     assert!(run.cause().contains("too long"), "{}", run.message);
+}
+
+/// A backup mounts the volume at a longer path than a restore does.
+fn path_that_is_too_long_for_the_safety_backup_fails_the_dry_run(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let chosen = take(&fixture, backup(&fixture, "first"));
+    let relative = format!("{}/", "d".repeat(200)).repeat(20);
+    let create = |command: &str| {
+        let script = format!("mkdir -p {relative} && cd -P {relative} && {command}");
+        let mut shell = std::process::Command::new("sh");
+        let status = shell
+            .args(["-c", &script])
+            .current_dir(fixture.path("source"))
+            .status();
+        assert!(status.unwrap().success());
+    };
+
+    // With 4,020 bytes of directories, this is the longest name that a backup can open.
+    create(&format!("touch {}", "f".repeat(23)));
+    succeeded(fixture.run(dry_run(&fixture, &chosen)));
+
+    let name = "f".repeat(24);
+    for command in [format!("touch {name}"), format!("rm {name} && ln -s x {name}")] {
+        create(&command);
+        let run = fixture.run(dry_run(&fixture, &chosen));
+        assert!(run.cause().contains("too long"), "{}", run.message);
+    }
+}
+
+fn file_that_the_safety_backup_cannot_read_fails_the_dry_run(engine: EngineKind) {
+    let (fixture, chosen) = Fixture::with_two_users(engine);
+    let mut check = dry_run(&fixture, &chosen);
+    if let Operation::Restore { item } = &mut check {
+        item.to = fixture.path("target").display().to_string();
+    }
+    let file = fixture.path("target/private.log");
+    fs::write(&file, "of root").unwrap();
+    succeeded(fixture.run_as(1050, check.clone()));
+
+    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+    let run = fixture.run_as(1050, check);
+    assert!(run.cause().contains("private.log"), "{}", run.message);
 }
 
 #[test]

@@ -36,7 +36,7 @@ pub fn mover(
         item.data_check = Some(DataCheck::Exists);
         item.safety_backup = safety_backup(ctx, facts, run, repository);
     }
-    if safety_engine(ctx, facts) == Some(Engine::Restic) {
+    if safety_engine(ctx, facts) == Some(Engine::Restic) && repository.spec.engine != Engine::Restic {
         // The check is for kopia's own exclusions, which do not apply even if the backup to restore is Kopia's.
         item.check_safety_backup = false;
     }
