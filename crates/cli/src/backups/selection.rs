@@ -136,10 +136,16 @@ impl SelectedBackup {
         }
     }
 
-    /// Keeps the backup that a dry run has looked up, because the policy could select another one later.
+    /// A sentence with a leading space that names the PVC of the backup, if that is not `target`.
+    pub fn other_pvc_note(&self, target: &str) -> String {
+        let other = self.pvc.as_deref().filter(|pvc| *pvc != target).map(printable);
+        other.map_or(String::new(), |pvc| format!(" It gets the data of PVC {pvc}."))
+    }
+
+    /// Keeps the backup of a dry run by its ID, because the policy could select another one, and a Snapshot can be deleted.
     pub fn keep_choice(&mut self, chosen: &ResolvedRestore) -> Result<()> {
-        if self.spec.source.from_policy.is_none() {
-            return Ok(());
+        if self.spec.source.from_policy.is_some() {
+            self.selection.at = chosen.data_time();
         }
 
         let id = chosen
@@ -149,7 +155,6 @@ impl SelectedBackup {
         let identity = chosen.identity.as_ref().context("the backup has no identity")?;
         self.spec.repository.clone_from(&chosen.repository);
         self.spec.source = source_by_id(identity, id);
-        self.selection.at = chosen.data_time();
         Ok(())
     }
 }

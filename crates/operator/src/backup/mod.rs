@@ -14,7 +14,7 @@ mod progress;
 mod protection;
 mod provenance;
 mod quota;
-mod safety;
+pub mod safety;
 mod split;
 #[cfg(test)]
 mod tests;

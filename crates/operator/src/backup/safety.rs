@@ -1,15 +1,17 @@
 //! Provides the settings in which a safety backup departs from its SnapshotPolicy, and all settings if that policy does
-//! not exist, as during a recovery (`docs/design/recovery.md`).
+//! not exist, as during a recovery (`docs/design/recovery.md`). Without a policy, it also ends the backup's week.
 
 use crate::cache::keys::{self, ObjectKey};
+use crate::cache::retention::{counts, ended_at, safety_backup_expiry};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
 use crate::jobs::{BackupVolume, StartError, Workloads};
-use crate::repository_state::access;
+use crate::repository_state::{access, prune};
 use holdfast_api::policy::{CopyMethod, PolicySource};
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
 use holdfast_core::restore::FileAccess;
+use holdfast_runtime::queue::Next;
 use std::sync::Arc;
 
 /// The length of a restic snapshot ID. Those of kopia are shorter.
@@ -20,6 +22,24 @@ pub fn rollback_to(view: &SnapshotView) -> Option<&str> {
     let id = view.annotation(names::SAFETY_BACKUP)?;
     let is_valid = (1..=MAX_ID_LENGTH).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_valid.then_some(id)
+}
+
+/// Prunes a safety backup that has no policy, a week after it was taken or undeleted.
+pub async fn expire(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
+    let has_policy = view.policy().is_some_and(|key| ctx.cache.policy(&key).is_some());
+    if !view.is_safety_backup() || has_policy || !counts(view) || view.is_kept_by_pin() {
+        return Ok(Next::AwaitChange);
+    }
+
+    let now = ctx.clock.now();
+    let created = view.metadata.creation_timestamp.as_ref().map(|time| time.0);
+    let expiry = safety_backup_expiry(ended_at(view, now).max(created).unwrap_or(now));
+    if now < expiry {
+        return Ok(expiry.duration_since(now).into());
+    }
+    // Unlike a prune by retention, this kind needs no backup that takes its place.
+    prune::delete(ctx, view, prune::BY_FAILED_HISTORY, None).await?;
+    Ok(Next::AwaitChange)
 }
 
 /// The volume that a backup reads. A rollback has stopped the application, so a copy would only add downtime, and would not

@@ -237,7 +237,10 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     {
         return Ok(Next::AwaitChange);
     }
-    Box::pin(crate::pins::reconcile(ctx, &view)).await
+    match Box::pin(crate::pins::reconcile(ctx, &view)).await? {
+        Next::AwaitChange => Box::pin(backup::safety::expire(ctx, &view)).await,
+        next => Ok(next),
+    }
 }
 
 /// Records which namespaces lack Snapshots, and then evaluates a repository's PVCs. A scan does not block this queue.

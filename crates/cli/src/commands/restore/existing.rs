@@ -203,10 +203,11 @@ impl ExistingPvc<'_> {
         };
 
         tell!(
-            "This restores {part} from {} into the existing PVC {}/{name}.\n  {} To leave the PVC unchanged, use --to \
+            "This restores {part} from {} into the existing PVC {}/{name}.{}\n  {} To leave the PVC unchanged, use --to \
              NEW-PVC.",
             self.source.description,
             self.connection.namespace,
+            self.source.other_pvc_note(&name),
             mode.effect(&self.pvc, &self.args.path)
         );
         if let Some(pod) = pods.first() {

@@ -14,12 +14,13 @@ use crate::terminal::{restore_check, style};
 /// Prints the backup that one PVC gets, and the current data that it loses.
 pub fn describe(plan: &VolumePlan, namespace: &str) {
     tell!(
-        "This returns PVC {namespace}/{} to the backup of {:.0} ({}, {}){}.",
+        "This returns PVC {namespace}/{} to the backup of {:.0} ({}, {}){}.{}",
         plan.volume.pvc,
         plan.backup_time,
         style::ago(plan.backup_time, clock::now()),
         plan.backup_bytes.map_or("size unknown".to_owned(), units::bytes),
-        plan.volume.source.origin_note
+        plan.volume.source.origin_note,
+        plan.volume.source.other_pvc_note(&plan.volume.pvc)
     );
 
     match &plan.changes {

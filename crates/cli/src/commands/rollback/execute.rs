@@ -312,7 +312,8 @@ impl<'a> Rollback<'a> {
         let connection = self.connection;
         let mut restores = Vec::new();
         for plan in self.plans {
-            restores.push(runs::create(connection, &plan.restore, RequestMode::Persist).await?);
+            let restore = plan.confirmed_restore(connection).await?;
+            restores.push(runs::create(connection, &restore, RequestMode::Persist).await?);
         }
 
         let mut errors = Vec::new();

@@ -328,7 +328,8 @@ fn reject_dump(volume: &Volume) -> Result<()> {
 fn other_pvcs(plans: &[VolumePlan], workloads: &[Workload], policies: &[SnapshotPolicy]) -> Vec<String> {
     let mut others: BTreeSet<&str> = policies.iter().flat_map(|policy| policy.active_pvcs()).collect();
     others.retain(|pvc| workloads.iter().any(|workload| workload.uses(pvc)));
-    for policy in plans.iter().filter_map(|plan| plan.volume.source.policy.as_ref()) {
+    let in_place = plans.iter().filter(|plan| plan.volume.other_target().is_none());
+    for policy in in_place.filter_map(|plan| plan.volume.source.policy.as_ref()) {
         others.extend(policy.active_pvcs());
     }
     for Volume { pvc, source, .. } in plans.iter().map(|plan| &plan.volume) {

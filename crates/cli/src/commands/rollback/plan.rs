@@ -205,11 +205,24 @@ impl VolumePlan {
                 .insert(names::SAFETY_BACKUP.to_owned(), id.to_string());
         }
 
-        let source = &mut self.volume.source;
-        source.keep_choice(&resolved)?;
-        self.restore.spec.source = source.spec.source.clone();
-        self.restore.spec.repository.clone_from(&source.spec.repository);
-        Ok(())
+        self.volume.source.keep_choice(&resolved)
+    }
+
+    /// The Restore of the confirmed backup. It names the Snapshot while that exists, which saves a Job that looks up the ID.
+    pub async fn confirmed_restore(&self, connection: &Connection) -> Result<Restore> {
+        let source = &self.volume.source;
+        let mut restore = self.restore.clone();
+        if let Some(chosen) = &source.snapshot
+            && let Some(found) = objects::find::<Snapshot>(connection, &chosen.name_any()).await?
+            && found.uid() == chosen.uid()
+            && found.metadata.deletion_timestamp.is_none()
+        {
+            return Ok(restore);
+        }
+
+        restore.spec.source = source.spec.source.clone();
+        restore.spec.repository.clone_from(&source.spec.repository);
+        Ok(restore)
     }
 }
 

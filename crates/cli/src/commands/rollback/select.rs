@@ -64,6 +64,12 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
     let pvcs: Vec<_> = proposed.filter_map(|source| source.pvc.as_deref()).collect();
     conflicts::check_volumes(connection, &[], &pvcs).await?;
 
+    let to = args.to.as_deref().map(|to| to.trim_start_matches("pvc/"));
+    ensure!(
+        to.is_none() || pvcs.len() <= 1,
+        "--to takes one PVC's backup: add --pvc with one of {pvcs:?}"
+    );
+
     let request = Request {
         at: selection.at,
         access: Access::Overwrite,
@@ -84,7 +90,7 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
             .iter()
             .for_each(|source| warn_about_member(source, selection.at));
     }
-    distinct_volumes(connection, sources, args.to.as_deref()).await
+    distinct_volumes(connection, sources, to).await
 }
 
 /// The command that rolls back to these `backups`.
@@ -129,6 +135,10 @@ pub async fn volume(connection: &Connection, source: SelectedBackup, to: Option<
     let claim = objects::find::<PersistentVolumeClaim>(connection, &pvc).await?;
     ensure_not_terminating(&claim)?;
     let Some(claim) = claim.filter(|claim| claim.metadata.deletion_timestamp.is_none()) else {
+        ensure!(
+            source.pvc.as_ref() == Some(&pvc),
+            "there is no PVC {pvc} in this namespace: correct --to, or use `restore` to create a new PVC"
+        );
         warn_if_released(connection, &pvc).await;
         bail!(
             "PVC {pvc} is missing. Nothing was changed. Bring it back with \
