@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use holdfast_api::shared::RepositoryKind;
+use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::time::Instant;
@@ -16,17 +17,17 @@ use crate::client::objects::Scope;
 use crate::client::text::printable;
 use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
-use crate::diagnosis::{Finding, Risk, Severity, Step, checks, manifests, unmanaged};
+use crate::diagnosis::{Finding, Risk, Severity, Step, checks, health, manifests, unmanaged};
 use crate::terminal::findings::{MAX_NAMES, affected, by_reason, count, headline, summary};
 use crate::terminal::output::{Output, print};
 use crate::terminal::restore_test::last_pass;
 use crate::terminal::style::Style;
-use crate::terminal::{choose, transcript};
+use crate::terminal::{choose, spinner, transcript};
 
-/// How long the command waits for the scans that it requests.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the command waits for a scan.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 
-const EXAMPLES: &str = "Exits with 6 if there are errors; warnings alone do not fail. The label selector applies to SnapshotPolicies.
+const EXAMPLES: &str = "Exits with 6 if there are errors, and with 5 if some backups stay unlisted or some PVCs unchecked. The label selector applies to SnapshotPolicies.
 In the suggested commands, replace uppercase placeholders such as FILE. The safe remedy is first, and others are marked \
 DELETES DATA or WIDENS ACCESS. If Flux or Argo CD manages an object, make lasting changes to it in Git.
 
@@ -58,13 +59,34 @@ struct Diagnosis {
     place: String,
 }
 
+impl Diagnosis {
+    /// A loss may show only once the operator has listed the backups and evaluated the PVCs.
+    fn failure(&self) -> Option<(Code, &str)> {
+        let mut notes = self.notes.iter();
+        let is_behind = notes.any(|note| note.starts_with("Not checked: whether repository"))
+            || self.findings.iter().any(|f| f.reason.is(Reason::NotReconciled));
+        if self.findings.iter().any(|f| f.severity == Severity::Error) {
+            return Some((Code::Unhealthy, "some problems need attention"));
+        }
+        is_behind.then_some((Code::Partial, "not everything could be checked"))
+    }
+}
+
 /// Checks the cluster or the manifests.
 ///
 /// # Errors
 /// Fails if they cannot be read, and with [`Code::Unhealthy`] if a finding is an error.
 pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Result<String> {
     let diagnosis = if args.filename.is_empty() {
-        check_cluster(&connection.connect()?, args).await?
+        let (connection, deadline) = (connection.connect()?, Instant::now() + SCAN_TIMEOUT);
+        loop {
+            let diagnosis = check_cluster(&connection, args).await?;
+            if !matches!(diagnosis.failure(), Some((Code::Partial, _))) || Instant::now() >= deadline {
+                break diagnosis;
+            }
+            spinner::describe("Waiting until the operator has checked all backups.");
+            tokio::time::sleep(health::PUBLISHING_DELAY.unsigned_abs()).await;
+        }
     } else {
         let manifests::Checked { findings, notes } = manifests::check(&args.filename)?;
         Diagnosis {
@@ -82,18 +104,11 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
         render(&diagnosis, args, style)
     };
 
-    if findings
-        .iter()
-        .all(|finding| finding.severity == Severity::Warning)
-    {
+    let Some((code, message)) = diagnosis.failure() else {
         return Ok(text);
-    }
-
+    };
     print(&text)?;
-    Err(failure(
-        Code::Unhealthy,
-        "some problems need attention".to_owned(),
-    ))
+    Err(failure(code, message.to_owned()))
 }
 
 async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis> {
@@ -207,7 +222,7 @@ fn render(diagnosis: &Diagnosis, args: &Args, style: Style) -> String {
     }
 
     lines.extend_from_slice(notes);
-    lines.push(if findings.is_empty() {
+    lines.push(if findings.is_empty() && diagnosis.failure().is_none() {
         style.good(&format!("No problems found {place}."))
     } else if brief.is_empty() {
         format!("{} {place}.", count(findings))

@@ -17,7 +17,6 @@ use holdfast_api::shared::RepositoryKind;
 use holdfast_api::workload::{populator, was_provisioned_directly};
 use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotPolicy, conditions, names};
 use holdfast_cache::history::LiveObjects;
-use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
@@ -78,8 +77,8 @@ pub struct Inventory {
     pub released: ReleasedVolumes,
     /// The policies of all namespaces. [`Self::read_for_report`] reads them if a PVC started empty and the user may.
     pub all_policies: Option<Vec<SnapshotPolicy>>,
-    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback, or an
-    /// unprotected or missing PVC may concern.
+    /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback or a
+    /// PVC may concern.
     pub applications: Vec<Application>,
     pub restore_tests: Vec<RestoreTest>,
     /// The workloads whose rollback is unfinished. [`Self::read_for_report`] omits those whose command is known to run.
@@ -344,19 +343,8 @@ impl Inventory {
         scope: &Scope,
         replicas: fn(&K) -> Option<i32>,
     ) -> Result<()> {
-        let with_missing_pvc = self.iter::<SnapshotPolicy>().filter(|policy| {
-            let mut pvcs = health::of_policy(policy)
-                .into_iter()
-                .flat_map(|health| &health.pvcs);
-            pvcs.any(|pvc| pvc.problem(Reason::PvcMissing).is_some())
-        });
-        let concerned: BTreeSet<_> = self
-            .restore_tests
-            .iter()
-            .map(|test| test.restore.namespace())
-            .chain(self.pvcs_without_policy().iter().map(|pvc| pvc.namespace()))
-            .chain(with_missing_pvc.map(|policy| policy.namespace()))
-            .collect();
+        let mut concerned: BTreeSet<_> = self.pvcs.iter().map(|pvc| pvc.namespace()).collect();
+        concerned.extend(self.restore_tests.iter().map(|test| test.restore.namespace()));
         let is_needed = |workload: &K| {
             let has_rollback = rollback_state::annotation(workload.meta()).is_some();
             has_rollback || !scope.all_namespaces || concerned.contains(&workload.namespace())
@@ -373,14 +361,13 @@ impl Inventory {
         Ok(())
     }
 
-    /// The name of each repository that the namespace may use, and the state of its list there. An inventory of all
-    /// namespaces assumes that every selector matches.
+    /// The name of each repository that the namespace may use, and the state of its list there.
     pub fn listings(&self, namespace: &str) -> Vec<(String, Listing)> {
         let usable = self
             .all_objects()
             .into_iter()
             .filter(|object| match object.get() {
-                Some(shared) => catalog::may_use(shared, namespace, None),
+                Some(shared) => catalog::may_use(shared, namespace, self.namespace_labels.get(namespace)),
                 None => object.is_repository() && object.meta().namespace.as_deref() == Some(namespace),
             });
 
@@ -410,15 +397,15 @@ impl Inventory {
     }
 
     fn note_incomplete_lists(&mut self) {
-        let Some(namespace) = &self.namespace else {
-            return;
-        };
         // The namespace's own finding says more.
-        if health::missing_namespaces(self).next().is_some() {
+        if self.namespace.is_some() && health::missing_namespaces(self).next().is_some() {
             return;
         }
 
-        for (name, listing) in self.listings(namespace) {
+        let selected = self.namespace.iter().chain(self.namespace_labels.keys());
+        let listings = selected.flat_map(|namespace| self.listings(namespace));
+        let incomplete: BTreeMap<_, _> = listings.filter(|(_, list)| !list.is_complete()).collect();
+        for (name, listing) in incomplete {
             self.notes.extend(listing.cause().map(|cause| {
                 printable(&format!(
                     "Not checked: whether repository {name} has backups of lost data. {cause}"
@@ -426,7 +413,7 @@ impl Inventory {
             }));
         }
 
-        if self.lacks_cluster_repositories && self.usable_repositories.is_none() {
+        if self.namespace.is_some() && self.lacks_cluster_repositories && self.usable_repositories.is_none() {
             self.notes.push(format!(
                 "Not checked: whether all backups are listed. {}",
                 catalog::unconfirmed()

@@ -446,3 +446,19 @@ async fn backup_with_a_phase_of_a_newer_version_is_not_chosen() {
 
     assert!(env.files("copy").contains_key("v1"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn lost_pvc_stays_lost_after_one_file_is_restored_into_it() {
+    let env = TestEnv::protected().await;
+    env.set_files("data", &[("large", 1 << 30), ("notes", 9)]);
+    env.ok("backup wiki").await;
+    env.delete(DATA);
+    env.settle().await;
+
+    env.ok("restore wiki --path notes --yes").await;
+    assert_eq!(env.findings("").await, ["Error PvcRecreated"]);
+
+    env.ok(&format!("{RECOVER} --overwrite-pvc data")).await;
+    assert_eq!(files(&env, "data"), "largenotes");
+    assert_eq!(env.findings("").await, [""; 0]);
+}

@@ -268,3 +268,42 @@ async fn backup_of_another_namespace_is_shown_with_that_namespace() {
         .await
         .assert_has("from namespace or host shop.\n  The PVC has");
 }
+
+/// Replaces policy `wiki` and its schedule while PVC `data` is lost.
+async fn reapply_during_a_loss() -> TestEnv {
+    let env = super::history::reinstalled(&["data"]).await;
+    let objects = ["snapshotschedules/wiki", "snapshotpolicies/wiki"].map(|key| (key, env.get(key)));
+    for (key, _) in &objects {
+        env.delete(key);
+    }
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    for (key, object) in objects {
+        env.put(key, json!({ "spec": object["spec"] }));
+    }
+    env
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_waits_for_the_backups_that_show_a_loss() {
+    for (line, is_tenant) in [("doctor", false), ("doctor", true), ("doctor -A", false)] {
+        let env = reapply_during_a_loss().await;
+        if is_tenant {
+            env.confine_to("shop");
+        }
+        let report = env.run(line).await;
+        assert_eq!(report.assert_has("PvcRecreated").code, 6, "{report}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_does_not_succeed_while_a_scan_stalls() {
+    let env = reapply_during_a_loss().await;
+    env.set_fault(Op::List, Fault::Stall);
+    for line in ["doctor", "doctor -A", "doctor -o json"] {
+        let report = env.run(line).await;
+        assert_eq!(report.assert_has("Not checked").code, 5, "{report}");
+        assert!(!report.text.contains("No problems found"), "{report}");
+    }
+    let status = env.ok("status").await;
+    assert!(!status.text.contains("No problems found"), "{status}");
+}

@@ -1,10 +1,10 @@
-//! Follows `doctor` after a workload has replaced a protected PVC that is now gone, and after it has gained another volume.
+//! Follows `doctor` after a workload has replaced a protected PVC, and after it has gained another volume.
 
 use holdfast_api::names;
 use serde_json::{Value, json};
 
 use super::browsing::simulate_sessions;
-use super::history::{create_pvc, files, has_snapshot_with};
+use super::history::{RECOVER, create_pvc, files, has_snapshot_with};
 use super::{Fault, Op, Output, TestEnv};
 
 const MISSING: [&str; 1] = ["Error PvcMissing"];
@@ -93,12 +93,30 @@ enum Data {
 async fn follow_doctor(env: &TestEnv, data: Data) {
     let report = env.run("doctor -A").await;
     let steps = steps(&report);
-    assert!(steps[0].contains("# first compare"), "{report}");
+    assert!(
+        steps[0].contains("# first compare") || report.text.contains("That PVC still exists"),
+        "{report}"
+    );
     simulate_sessions(env);
 
     for step in steps {
+        if let Some(arguments) = step.strip_prefix("kubectl label pvc/") {
+            let pvc = arguments.split(' ').next().unwrap();
+            assert!(
+                step.contains(&format!(" -n shop {}=true", names::UNPROTECTED_LABEL)),
+                "{step}"
+            );
+            let label = json!({ "labels": { names::UNPROTECTED_LABEL: "true" } });
+            env.put(
+                &format!("persistentvolumeclaims/{pvc}"),
+                json!({ "metadata": label }),
+            );
+            continue;
+        }
+
         let answers: &[&str] = match step.split(' ').nth(2).unwrap() {
             "rollback" | "backup" if data == Data::Migrated => continue,
+            "accept" if step.contains("# or, ") => continue,
             "protect" | "rollback" => &["yes"],
             _ => &[],
         };
@@ -339,6 +357,115 @@ async fn rollback_into_another_pvc_can_be_finished_and_undone() {
     let (_, undo) = finished.text.rsplit_once(": kubectl holdfast ").unwrap();
     env.ok(&format!("{} --yes", undo.trim_end())).await;
     assert_eq!(files(&env, "moved"), "fresh");
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_gives_the_application_the_latest_data_of_a_pvc_that_was_kept() {
+    for (data, file) in [(Data::Lacking, "latest"), (Data::Migrated, "fresh")] {
+        let env = protected(&["data", "media"]).await;
+        env.set_files("data", &[("latest", 1 << 30)]);
+        use_new_pvc(&env, "fresh").await;
+        assert_eq!(env.findings("-A").await, ERROR);
+
+        follow_doctor(&env, data).await;
+        env.advance("1h").await;
+        assert_protected(&env, "moved", file).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn protecting_the_new_pvc_does_not_hide_the_data_of_the_kept_one() {
+    for workload in ["wiki", "renamed"] {
+        let env = protected(&["data"]).await;
+        use_new_pvc(&env, "fresh").await;
+        let spec = env.get(WIKI)["spec"].take();
+        env.delete(WIKI);
+        env.put(&format!("deployments/{workload}"), json!({ "spec": spec }));
+        env.advance("2h").await;
+
+        // The preview and the real run say the same about the old PVC.
+        let protect = format!("protect deployment/{workload} --name main");
+        let effect = if workload == "wiki" { "drops" } else { "keeps" };
+        for flag in ["--dry-run", "--yes"] {
+            let output = env.ok(&format!("{protect} {flag}")).await;
+            output.assert_has(&format!("{effect} PVC data"));
+        }
+
+        env.advance("2h").await;
+        for flags in ["", "-A"] {
+            assert_eq!(env.findings(flags).await[0], "Error PvcRecreated");
+        }
+        follow_doctor(&env, Data::Lacking).await;
+        env.advance("1h").await;
+        assert_protected(&env, "moved", "v1").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_replica_gets_the_data_of_its_kept_pvc_although_the_policy_selects_the_new_one() {
+    let env = protected_replicas("statefulset/db").await;
+    upgrade(&env, DB, |spec| {
+        spec["volumeClaimTemplates"][0]["metadata"]["name"] = json!("store");
+        spec["template"]["spec"]["containers"][0]["volumeMounts"][0]["name"] = json!("store");
+    })
+    .await;
+    assert_eq!(env.findings("-A").await, ["Error PvcRecreated"; 2]);
+
+    follow_doctor(&env, Data::Lacking).await;
+    follow_doctor(&env, Data::Lacking).await;
+    assert_eq!(files(&env, "store-db-1"), "shard-1");
+    env.advance("1h").await;
+    assert_protected(&env, "store-db-0", "shard-0").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rename_is_recognized_between_a_recovery_and_the_next_backup() {
+    for (policy, is_new_cluster) in [("main", false), ("wiki", true)] {
+        let mut env = TestEnv::unprotected(&["shop"], &["data"]).await;
+        env.ok(&format!("protect deployment/wiki --name {policy}")).await;
+        env.advance("5m").await;
+        let spec = env.get(WIKI)["spec"].take();
+        if is_new_cluster {
+            env = env.replace_cluster().await;
+            env.init("--existing --cluster").await;
+        } else {
+            env.delete(WIKI);
+            delete_pvc(&env, "data").await;
+        }
+        env.ok(RECOVER).await;
+        env.advance("5m").await;
+        env.put(WIKI, json!({ "spec": spec }));
+        assert_eq!(env.findings("-A").await, [""; 0]);
+
+        use_new_pvc(&env, "fresh").await;
+        assert_eq!(env.findings("-A").await, ERROR, "{policy} {is_new_cluster}");
+        follow_doctor(&env, Data::Lacking).await;
+        assert_eq!(files(&env, "moved"), "v1");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn protect_names_the_hooks_of_velero_until_the_policy_has_hooks() {
+    for key in ["pre", "post"].map(|phase| format!("{phase}.hook.backup.velero.io/command")) {
+        let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+        upgrade(&env, WIKI, |spec| {
+            spec["template"]["metadata"]["annotations"] = json!({ &key: r#"["sync"]"# });
+        })
+        .await;
+        for line in [
+            "protect --all --dry-run",
+            "protect data --dry-run",
+            "protect deployment/wiki",
+        ] {
+            env.ok(line).await.assert_has(&key);
+        }
+
+        let hook = json!({ "podSelector": { "matchLabels": { "app": "wiki" } }, "command": ["sync"] });
+        let hooks = json!({ "beforeSnapshot": [{ "workloadExec": hook }] });
+        env.put("snapshotpolicies/wiki", json!({ "spec": { "hooks": hooks } }));
+        let output = env.ok("protect deployment/wiki --dry-run").await;
+        assert!(!output.text.contains("velero"), "{output}");
+    }
 }
 
 /// Adds a volume to the pods of `wiki`.

@@ -60,11 +60,16 @@ pub async fn ended(
     reason: RestoreReason,
     now: Timestamp,
 ) -> Result<(), Error> {
-    let Some((pvc, backup)) = filled_pvc(facts).zip(facts.resolved()) else {
+    let spec = &facts.restore.spec;
+    let overwrites = spec.target.pvc_ref.is_some();
+    // A new volume that gets only some paths lacks the backup's data, like one that stays empty.
+    let is_excerpt = spec.selection.is_some() && !overwrites && !spec.dry_run;
+    let target = facts.target_pvc().map(|pvc| &*pvc.object);
+    let pvc = if is_excerpt { target } else { filled_pvc(facts) };
+    let Some((pvc, backup)) = pvc.zip(facts.resolved()) else {
         return Ok(());
     };
 
-    let overwrites = facts.restore.spec.target.pvc_ref.is_some();
     let is_left_empty = reason == RestoreReason::NoSnapshot && !overwrites;
     if reason != RestoreReason::RestoreSucceeded && !is_left_empty {
         return if status.target_unchanged {
@@ -75,7 +80,7 @@ pub async fn ended(
     }
 
     let volume = provenance::read_volume(ctx, pvc).await?;
-    let record = if is_left_empty {
+    let record = if is_left_empty || is_excerpt {
         Some(holdfast_api::provenance::of_empty(pvc, volume.as_ref()))
     } else if overwrites && facts.skips_existing() {
         // The files of a fresh installation stay, so the volume may still lack the backup's data.

@@ -22,6 +22,7 @@ use crate::client::objects::{self, Object};
 use crate::client::patch::{MergePatch, RequestMode};
 use crate::diagnosis::inventory;
 use crate::protection::copy_method;
+use crate::workloads::pods::is_using;
 use crate::workloads::pvc_group::{Group, backs_up};
 
 /// An object as it will be after the command.
@@ -161,6 +162,7 @@ pub fn for_groups(state: &NamespaceState, args: &Args, groups: &[Group]) -> Resu
     for group in groups {
         let pvcs = new_pvcs(state, args, group, &mut unprotected, &mut notes)?;
         notes.extend(group.other_volumes.clone());
+        notes.extend(group.pvcs.iter().find_map(|pvc| velero_note(state, pvc)));
         let existing = if pvcs.is_empty() {
             policies_to_update(state, args, group)?
         } else {
@@ -181,7 +183,7 @@ pub fn for_groups(state: &NamespaceState, args: &Args, groups: &[Group]) -> Resu
             updates
                 .entry(name)
                 .or_default()
-                .add_group(state, args, policy, group, new);
+                .add_group(state, policy, group, new);
         }
     }
 
@@ -194,6 +196,16 @@ pub fn for_groups(state: &NamespaceState, args: &Args, groups: &[Group]) -> Resu
         policies: plans,
         notes,
     })
+}
+
+/// Names the Velero hook of a pod that uses the PVC, unless a policy of the PVC has hooks.
+fn velero_note(state: &NamespaceState, pvc: &str) -> Option<String> {
+    let pods = state.pods.iter().filter(|pod| is_using(pod, &[pvc]));
+    let mut keys = pods.flat_map(|pod| pod.annotations().keys());
+    let key = keys.rfind(|key| key.ends_with("hook.backup.velero.io/command"))?;
+    let policies = policies_of(state, state.pvc(pvc)?);
+    let note = format!("Holdfast does not run the hook {key} of PVC {pvc}. See docs/velero.md#hooks.");
+    policies.iter().all(|p| p.spec.hooks.is_none()).then_some(note)
 }
 
 /// Plans the update of a policy, and a second policy if the first cannot take the new PVCs.

@@ -1,6 +1,7 @@
 //! Decides which PVCs an existing policy gains and loses when `protect` is repeated for a workload. Performs no I/O.
 
 use anyhow::Result;
+use holdfast_api::health::ScheduledBackups;
 use holdfast_api::policy::CopyMethod;
 use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec};
 use holdfast_core::command::Command;
@@ -35,12 +36,11 @@ fn is_in_use(state: &NamespaceState, pvc: &str) -> bool {
 }
 
 impl SourceChanges {
-    /// Adds the group's new PVCs. A workload also drops the retired PVCs, and those that its new PVCs replace. If
-    /// `--yes` skips the confirmation, a replaced PVC that exists stays.
+    /// Adds the group's new PVCs. A workload also drops the retired PVCs, and those that its new PVCs replace. A PVC
+    /// that exists is dropped only if this workload is known to have used it.
     pub fn add_group(
         &mut self,
         state: &NamespaceState,
-        args: &Args,
         policy: &SnapshotPolicy,
         group: &Group,
         new: Vec<String>,
@@ -61,8 +61,12 @@ impl SourceChanges {
             let is_deleted = state.pvc(pvc).is_none();
             let is_unused = !group.pvcs.contains(pvc) && !is_in_use(state, pvc);
             let is_replaced = is_unused && adds_pvcs;
+            let mount = state
+                .pvc(pvc)
+                .and_then(|pvc| ScheduledBackups::of(&pvc.metadata)?.mount);
+            let was_own = mount.is_some_and(|mount| mount.workload == group.name);
 
-            if (is_deleted && policy.is_retired(pvc)) || (is_replaced && (is_deleted || !args.yes)) {
+            if (is_deleted && policy.is_retired(pvc)) || (is_replaced && (is_deleted || was_own)) {
                 self.dropped.push(pvc.clone());
             } else if is_replaced || (is_deleted && is_unused) {
                 self.unused.push(pvc.clone());

@@ -45,8 +45,8 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Ve
     }
     excluded.extend(health::missing_namespaces(inventory).map(|(_, missing)| namespace(&missing.name)));
 
-    let mut findings = moves::findings(index);
-    findings.retain(|finding| !excluded.contains(&finding.object));
+    let mut findings = moves::findings(index, now);
+    findings.retain(|finding| finding.reason.is(Reason::PvcRecreated) || !excluded.contains(&finding.object));
     excluded.extend(findings.iter().map(|finding| finding.object.clone()));
 
     let mut pvcs = inventory.unprotected_pvcs();

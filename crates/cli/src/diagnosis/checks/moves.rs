@@ -1,25 +1,36 @@
 //! Reports workloads that now mount another PVC instead of the one that a policy backed up
 //! (`docs/design/health.md#moved-workloads`).
 
+use std::collections::BTreeSet;
+
+use holdfast_api::names::UNPROTECTED_LABEL;
 use holdfast_api::protection::Manager;
 use holdfast_api::{SnapshotPolicy, provenance};
 use holdfast_cache::moves::{Move, ProtectedPvcs};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::health::Volume;
 use crate::diagnosis::index::Index;
-use crate::diagnosis::inventory::needs_backups;
+use crate::diagnosis::inventory::{EMPTY_START_NOTICE, needs_backups};
 use crate::diagnosis::{Finding, Severity, Step};
 
-/// An error for each unprotected PVC that has replaced a protected one, even in a namespace that is labelled as unprotected.
-pub fn findings(index: &Index<'_>) -> Vec<Finding> {
-    let pvcs = index.inventory.pvcs_without_policy().into_iter();
-    pvcs.filter_map(|pvc| finding(index, pvc)).collect()
+/// An error for each PVC that has replaced a protected one, even in a namespace that is labelled as unprotected.
+pub fn findings(index: &Index<'_>, now: Timestamp) -> Vec<Finding> {
+    let all = index.inventory.pvcs.iter().filter(|pvc| needs_backups(pvc));
+    let (used, unused): (Vec<_>, Vec<_>) = all.partition(|pvc| is_used(index, pvc));
+    let left: BTreeSet<_> = unused.into_iter().map(ObjectName::of).collect();
+    let pvcs = used.into_iter();
+    pvcs.filter_map(|pvc| finding(index, pvc, &left, now)).collect()
+}
+
+fn is_used(index: &Index<'_>, pvc: &PersistentVolumeClaim) -> bool {
+    let mut all = index.inventory.applications.iter();
+    all.any(|user| user.namespace == pvc.metadata.namespace && user.mount_of(&pvc.name_any()).is_some())
 }
 
 /// The PVC that a workload uses instead of the volume's missing one. The match is a guess.
@@ -46,6 +57,8 @@ fn moves_to<'a>(index: &Index<'a>, pvc: &PersistentVolumeClaim, time: Timestamp)
         return Vec::new();
     }
 
+    let all = inventory.applications.iter();
+    let workloads: Vec<_> = all.filter(|workload| workload.namespace == *namespace).collect();
     let mut protected = ProtectedPvcs::default();
     for policy in inventory.iter::<SnapshotPolicy>() {
         if policy.metadata.namespace == *namespace {
@@ -55,36 +68,75 @@ fn moves_to<'a>(index: &Index<'a>, pvc: &PersistentVolumeClaim, time: Timestamp)
     for other in &inventory.pvcs {
         if other.metadata.namespace == *namespace
             && other.creation_timestamp().is_some_and(|at| at.0 <= time)
-            && let Some(record) = index.scheduled.get(&ObjectName::of(other))
+            && let Some(mut record) = index.scheduled.get(&ObjectName::of(other)).cloned()
         {
-            protected.add_pvc(&other.name_any(), record);
+            // Between a recovery and the next backup, only the policy's name links a PVC to its workload.
+            if record.mount.is_none()
+                && provenance::of(other, None).restored.is_some()
+                && !is_used(index, other)
+            {
+                let named = workloads.iter().find(|w| record.policy.as_ref() == Some(&w.name));
+                record.mount = named.and_then(|workload| workload.mount_of(&pvc.name_any()));
+            }
+            protected.add_pvc(&other.name_any(), &record);
         }
     }
-
-    let all = inventory.applications.iter();
-    let workloads: Vec<_> = all.filter(|workload| workload.namespace == *namespace).collect();
     protected.moves_to(&pvc.name_any(), &workloads)
 }
 
-fn finding(index: &Index<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> {
+/// `left` are the PVCs that need backups, and that no workload uses.
+fn finding(
+    index: &Index<'_>,
+    claim: &PersistentVolumeClaim,
+    left: &BTreeSet<ObjectName>,
+    now: Timestamp,
+) -> Option<Finding> {
     let pvc = &ObjectName::of(claim);
     let namespace = pvc.namespace.as_deref()?;
+    let policy_of = |name: &str| index.inventory.policy_of(namespace, name);
+    let is_protected = index.scheduled.contains_key(pvc) || policy_of(&pvc.name).is_some();
+    if is_protected && left.iter().all(|other| other.namespace != pvc.namespace) {
+        return None;
+    }
 
+    // A new PVC stays the successor of a renamed workload's PVC after a user has protected it.
+    let before = claim.creation_timestamp()?.0 - SignedDuration::from_secs(1);
+    let is_new = is_protected && now.duration_since(before) < EMPTY_START_NOTICE;
+    let moves = moves_to(index, claim, if is_new { before } else { Timestamp::MAX });
     // After several moves, the PVC that still has a policy is the last one.
-    let moves = moves_to(index, claim, Timestamp::MAX);
-    let policy_of = |found: &Move<'_>| index.inventory.policy_of(namespace, &found.former_pvc);
-    let last = moves.iter().min_by_key(|found| policy_of(found).is_none())?;
+    let last = moves.iter().min_by_key(|m| policy_of(&m.former_pvc).is_none())?;
     let former = ObjectName::new::<PersistentVolumeClaim>(Some(namespace), &last.former_pvc);
+    let may_lack_data = left.contains(&former) && provenance::of(claim, None).restored.is_none();
+    let (reason, problem) = match policy_of(&pvc.name) {
+        None => (Reason::PvcNotProtected, "No policy backs up"),
+        Some(_) if may_lack_data && last.has_same_path => (Reason::PvcRecreated, "Data may be missing from"),
+        Some(_) => return None,
+    };
 
     let message = format!(
-        "No policy backs up PVC {}, which {}/{} now uses instead of PVC {}.",
+        "{problem} PVC {}, which {}/{} now uses instead of PVC {}.",
         pvc.name, last.workload.kind, last.workload.name, former.name
     );
-    let advice = "That PVC still exists, so use it again if the application lacks data.";
-    let mut finding = Finding::new(Severity::Error, pvc, Reason::PvcNotProtected, &message)
-        .explain(index.scheduled.contains_key(&former).then_some(advice));
+    let mut finding = Finding::new(Severity::Error, pvc, reason, &message);
+    let policy = policy_of(&former.name);
+    if reason == Reason::PvcNotProtected {
+        finding = finding.with([protect(last, policy), super::opt_out(pvc)]);
+    }
+    if may_lack_data {
+        let backup = Step::new(
+            Command::new("backup").object(&former),
+            "saves the old PVC's latest files",
+        );
+        let rollback = Command::new("rollback").object(&former).option("--to", &pvc.name);
+        let label = format!("kubectl label {former} {UNPROTECTED_LABEL}=true");
+        finding.commands.splice(..0, policy.map(|_| backup));
+        finding = finding
+            .explain(["That PVC still exists. If the application lacks data, use it again, or roll back."])
+            .with([Step::new(rollback, "only if the application lacks data")])
+            .with([Step::new(label, "once the application has its data")]);
+    }
     finding.related.pvc = Some(former);
-    Some(finding.with([protect(last, policy_of(last)), super::opt_out(pvc)]))
+    Some(finding)
 }
 
 /// The command that adds the workload's new PVC to the `policy` of the former one.

@@ -58,33 +58,9 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     if volume.policy.is_none() {
         finding.related.policy = stopped::last_policy(index, &volume.pvc());
         finding = with_reconnection(index, volume, finding);
-    } else if finding.cause == Some(Reason::PvcNotProtected) {
-        finding = with_usage_check(index, finding);
     }
 
     with_undeletion(index, finding)
-}
-
-/// Adds a step that only inspects if the PVC has left both its policy and its workload. That is probably intended, as
-/// after a move to another PVC.
-fn with_usage_check(index: &Index<'_>, finding: Finding) -> Finding {
-    let pvc = &finding.object;
-    let had_workload = index
-        .scheduled
-        .get(pvc)
-        .is_some_and(|record| record.mount.is_some());
-    let has_workload = index
-        .inventory
-        .applications
-        .iter()
-        .any(|workload| workload.namespace == pvc.namespace && workload.mount_of(&pvc.name).is_some());
-    if !had_workload || has_workload {
-        return finding;
-    }
-
-    let inspect =
-        remedies::kubectl::describe(pvc, "its workload has left; shows whether a pod still uses it");
-    finding.with([inspect])
 }
 
 /// Adds a step if all backups of the PVC were deleted too. They record the settings, and a new backup would let them

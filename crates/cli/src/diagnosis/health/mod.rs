@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 pub use self::lag::{PUBLISHING_DELAY, may_lag, wait_for_policy_status};
-pub use self::published::{missing_namespaces, of_policy, of_repositories};
+pub use self::published::{missing_namespaces, of_repositories};
 pub use self::state::{State, Tone};
 use super::index::Index;
 use super::{Related, Severity};
