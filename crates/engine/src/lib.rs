@@ -143,6 +143,10 @@ pub struct BackupRequest {
     pub description: Option<String>,
     /// How the source is read and stored.
     pub options: BackupOptions,
+    /// See [`holdfast_protocol::work::BackupItem::has_hooks`].
+    pub has_hooks: bool,
+    /// See [`holdfast_protocol::work::BackupItem::is_paused`].
+    pub is_paused: bool,
 }
 
 /// Sizes and counts as recorded when a snapshot was taken.
@@ -161,6 +165,8 @@ pub struct Sizes {
     pub files_unchanged: u64,
     /// Unreadable files and directories that the snapshot omits.
     pub files_failed: u64,
+    /// Whether files are missing or, as is known only right after the backup, small databases changed.
+    pub is_worth_repeating: bool,
 }
 
 /// A snapshot as recorded in the repository.

@@ -355,6 +355,12 @@ pub struct BackupItem {
     /// Whether to fail if `read_from` was mounted without replaying its file system's journal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check_journal_replay: bool,
+    /// Whether the policy has hooks, which may make separate copies of a database and its log agree.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_hooks: bool,
+    /// Whether a hook or a rollback keeps the application waiting until the Job ends.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
 }
 
 impl BackupItem {

@@ -68,6 +68,7 @@ impl Connection {
         let paged_files = std::mem::take(&mut survey.paged_files);
 
         request.read_from.clone_from(&read_from);
+        databases::record_absent_log(&mut request, &paged_files);
         prepare(&mut request, survey, parents.complete.as_ref());
         if is_safety {
             unchanged::read_every_file(&mut request);
@@ -90,7 +91,7 @@ impl Connection {
             let mut arguments = create_arguments(request, &read_from, omitted.clone());
             arguments.push(format!("--tags={TAG_METADATA}:{metadata}").into());
             let read = || connection.run_backup(context, arguments, BackupInput::Directory(&read_from));
-            let (result, changed_database) = databases::watch(request, &paged_files, read)?;
+            let (result, changed_database, retry) = databases::watch(request, &paged_files, read)?;
 
             let created = connection
                 .created_snapshot(context, request, &result)
@@ -118,19 +119,11 @@ impl Connection {
                     count => pins.push(format!("{TAG_MISSING}:{count}")),
                 }
             }
-            connection.read_back(&created, &pins, before)
+            let (mut saved, after) = connection.read_back(&created, &pins, before)?;
+            saved.sizes.iter_mut().for_each(|s| s.is_worth_repeating |= retry);
+            Ok::<_, EngineError>((saved, after))
         };
         let (created, after) = create(self, &request)?;
-        if missing::recorded(&created.tags) > 0 && !parents::reused_unchecked(&created, &after) {
-            // The first attempt has made all checks, and is the parent of the second.
-            let mut again = request.clone();
-            again.tags.extend([parents::tag(&created)]);
-            again.options.force_hash_percent = None;
-            match create(self, &again) {
-                Ok(repeated) => return Ok(self.replace(&created, repeated)),
-                Err(error) => eprintln!("cannot repeat the backup: {error}"),
-            }
-        }
         if !parents::reused_unchecked(&created, &after) {
             return Ok((created, after));
         }

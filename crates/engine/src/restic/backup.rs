@@ -90,7 +90,7 @@ impl Connection {
                 convert::info(hex(file.id), &file)
             } else {
                 let scan = self.survey_source(&mut request, parents.get(&group), prepare);
-                self.back_up_with_index(writer, &request, &scan, &mut index, true)?
+                self.back_up_with_index(writer, &request, &scan, &mut index)?
             };
 
             let previous = snapshots
@@ -136,6 +136,7 @@ impl Connection {
         let mut changes = std::mem::take(&mut survey.changes);
         let paged_files = std::mem::take(&mut survey.paged_files);
 
+        databases::record_absent_log(request, &paged_files);
         prepare(request, survey, parent);
         // rustic reads a file with a new ctime by itself, unless that is postponed.
         changes.touched.paths.clear();
@@ -170,7 +171,6 @@ impl Connection {
         request: &BackupRequest,
         scan: &Scan,
         cached: &mut Option<BackupIndex>,
-        may_repeat: bool,
     ) -> Result<SnapshotInfo, EngineError> {
         let was_empty = self
             .opened
@@ -185,7 +185,7 @@ impl Connection {
         };
 
         let read = || writer.without_commit(|| back_up_directory(writer, request, &index, &scan.parents));
-        let (mut file, changed_database) = databases::watch(request, &scan.paged_files, read)?;
+        let (mut file, changed_database, retry) = databases::watch(request, &scan.paged_files, read)?;
         if let Some(name) = changed_database {
             let mut amended = request.clone();
             databases::record(&mut amended.tags, &name);
@@ -196,12 +196,6 @@ impl Connection {
         let open = || Blobs::open(self).map(|blobs| blobs.with_unsaved(&file));
         let missing = missing::count(open, &unsaved, &request.read_from, &scan.changes, &[])?;
         if missing > 0 {
-            if may_repeat {
-                match self.back_up_with_index(writer, request, scan, cached, false) {
-                    Ok(repeated) => return Ok(repeated),
-                    Err(error) => eprintln!("cannot repeat the backup: {error}"),
-                }
-            }
             file.tags.add(format!("{TAG_MISSING}={missing}"));
         }
 
@@ -215,6 +209,7 @@ impl Connection {
 
         // rustic deduplicates across sources, so its figure is right only if the repository had no data.
         let mut info = convert::info(hex(file.id), &file);
+        info.sizes.iter_mut().for_each(|s| s.is_worth_repeating |= retry);
         if was_empty && let Some(sizes) = &mut info.sizes {
             sizes.bytes_new = summary.map(|summary| summary.data_added_packed);
         }

@@ -158,6 +158,7 @@ pub(super) fn info(id: SnapshotId, file: &SnapshotFile) -> SnapshotInfo {
             files_modified: s.files_changed,
             files_unchanged: s.files_unmodified,
             files_failed: crate::backup::missing::recorded(&tags),
+            is_worth_repeating: crate::backup::missing::recorded(&tags) > 0,
         }),
         tags,
     }
@@ -242,6 +243,8 @@ mod tests {
             tags: BTreeMap::new(),
             description: Some("before 3.0".to_owned()),
             options: crate::BackupOptions::default(),
+            has_hooks: false,
+            is_paused: false,
         };
         let file = snapshot_file(&request, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(file.description.as_deref(), Some("before 3.0"));

@@ -159,6 +159,8 @@ mod tests {
             tags: BTreeMap::new(),
             description: None,
             options: crate::BackupOptions::default(),
+            has_hooks: false,
+            is_paused: false,
         };
         let mut id = SnapshotId::default();
         connection

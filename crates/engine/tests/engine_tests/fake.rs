@@ -145,6 +145,8 @@ impl FakeKopia {
             tags: BTreeMap::new(),
             description: Some("before 3.0".to_owned()),
             options: BackupOptions::default(),
+            has_hooks: false,
+            is_paused: false,
         }
     }
 

@@ -179,6 +179,8 @@ fn restores_hard_links_holes_xattrs_and_special_modes() {
         tags: Default::default(),
         description: None,
         options: Default::default(),
+        has_hooks: false,
+        is_paused: false,
     };
     let mut id = SnapshotId::default();
     repository

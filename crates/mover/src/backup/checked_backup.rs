@@ -157,15 +157,11 @@ fn take(
         // Measuring the saved snapshot also reads its predecessor, which may stay damaged.
         Err(error) if error.class() == ErrorClass::Damaged => find(repository, request)?.ok_or(error),
         Err(error) => Err(error),
-        Ok(()) => taken.ok_or_else(|| {
-            let why = "the engine reported no backup";
-            EngineError::new(
-                ErrorClass::Failed,
-                "the backup failed",
-                why,
-                "Please report this bug",
-            )
-        }),
+        Ok(()) => {
+            let (why, advice) = ("the engine reported no backup", "Please report this bug");
+            let bug = || EngineError::new(ErrorClass::Failed, "the backup failed", why, advice);
+            super::repeat::until_good(repository, request, taken.ok_or_else(bug)?, prepare)
+        }
     }
 }
 

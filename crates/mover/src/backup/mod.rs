@@ -6,6 +6,7 @@
 
 pub(crate) mod checked_backup;
 mod journal_replay;
+mod repeat;
 mod reread;
 mod unreadable;
 
@@ -80,7 +81,8 @@ pub(crate) fn run(
         // A simultaneous backup may have saved an earlier snapshot, whose data the added bytes omit.
         let is_earlier =
             |other: &SnapshotInfo| other.source == items[0].source && other.start < first.start_time;
-        first.first_of_source &= !after.snapshots.iter().any(is_earlier);
+        let is_other = |other: &&SnapshotInfo| !is_from_earlier_attempt(other, items);
+        first.first_of_source &= !after.snapshots.iter().filter(is_other).any(is_earlier);
     }
 
     let result = OperationResult::BackedUp {
@@ -121,11 +123,12 @@ impl Plan<'_> {
             .iter()
             .map(|pending| pending.request.clone())
             .collect();
-        let mut saved = 0;
-        let done = repository.survey_and_back_up(&requests, prepare, &mut |index, snapshot| {
-            saved = index + 1;
-            report.add(self.unchecked[index].item, snapshot);
-        });
+        let mut saved = Vec::new();
+        let done = repository.survey_and_back_up(&requests, prepare, &mut |_, new| saved.push(new.clone()));
+        for (Pending { item, request }, first) in self.unchecked.iter().zip(&saved) {
+            let last = repeat::until_good(repository, request, first.clone(), prepare)?;
+            report.add(item, &last);
+        }
 
         if !done
             .as_ref()
@@ -135,7 +138,7 @@ impl Plan<'_> {
         }
 
         // The backup has found new damage, possibly after it saved a snapshot. The remaining items need the check too.
-        for Pending { item, request } in &self.unchecked[saved..] {
+        for Pending { item, request } in &self.unchecked[saved.len()..] {
             let earlier = checked_backup::find(repository, request)?;
             let snapshot =
                 checked_backup::run(repository, request, earlier, Reading::AllExcept(None), prepare)?;
@@ -300,6 +303,8 @@ fn build_request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Fail
         tags: item.tags.clone(),
         description: item.description.clone(),
         options: item.options.clone(),
+        has_hooks: item.has_hooks,
+        is_paused: item.is_paused,
     };
 
     if let Err(half_restored) = crate::marker::check_source(root) {
@@ -466,6 +471,8 @@ mod tests {
             check: None,
             known: None,
             check_journal_replay: false,
+            has_hooks: false,
+            is_paused: false,
         };
         let a = snapshot("a", "/data");
         let renamed = snapshot("b", "/data");
@@ -501,6 +508,8 @@ mod tests {
             check: None,
             known: None,
             check_journal_replay: false,
+            has_hooks: false,
+            is_paused: false,
         };
         let Ok(result) = run(
             &mut repository,

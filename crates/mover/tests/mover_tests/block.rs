@@ -44,6 +44,7 @@ impl Fixture {
             volume_mode: Some("Block".to_owned()),
             ..SourceVolume::default()
         });
+        metadata.changed_database = (uid == "in-use").then(|| "disk.img".to_owned());
         let mut item = self.item(uid);
         item.read_from = device.display().to_string();
         item.tags.extend([metadata.tag()]);
@@ -284,4 +285,16 @@ fn restic_restores_ext4_exactly() {
 #[ignore = "needs kopia, root"]
 fn kopia_restores_ext4_exactly() {
     ext4_is_restored_exactly_and_small_changes_stay_small(EngineKind::Kopia);
+}
+
+crate::support::on_both_engines! {
+    |engine| &Fixture::with(engine);
+    device_that_the_operator_doubts_is_read_once_and_stays_doubtful, "needs kopia";
+}
+
+fn device_that_the_operator_doubts_is_read_once_and_stays_doubtful(fixture: &Fixture) {
+    fixture.device("disk", MIB);
+    let run = fixture.back_up_device("in-use", &fixture.path("disk"));
+    assert_eq!(run.taken()[0].changed_database.as_deref(), Some("disk.img"));
+    assert_eq!(run.repeats(), 0);
 }

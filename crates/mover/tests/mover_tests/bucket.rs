@@ -70,7 +70,7 @@ struct State {
     error: Option<&'static str>,
     /// Whether the next download gets HTTP 404.
     misses_once: bool,
-    /// Reports the next upload of file contents, which then waits for an answer.
+    /// Reports the next upload of file contents, which then waits for an answer. A message also pauses the upload after it.
     pause: Option<(mpsc::Sender<bool>, mpsc::Receiver<()>)>,
 }
 
@@ -78,7 +78,9 @@ impl State {
     fn admit(&mut self, root: &Path, path: &str) -> Option<&'static str> {
         if let Some((is_paused, resume)) = self.pause.take_if(|_| is_new_pack(root, path)) {
             let _ = is_paused.send(true);
-            let _ = resume.recv();
+            if resume.recv().is_ok() {
+                self.pause = Some((is_paused, resume));
+            }
         }
         if self.error.is_some() {
             return self.error;
@@ -236,6 +238,28 @@ impl Bucket {
 
             meanwhile();
             drop(resume);
+            backup.join().unwrap()
+        })
+    }
+
+    /// Runs a backup, and calls `meanwhile` while each of its uploads waits. `meanwhile` gets a server that is not paused.
+    pub fn pause_every_upload(&self, command: Command, mut meanwhile: impl FnMut(&BackendAccess)) -> Run {
+        let other = Server::start(self.fixture.path(""), Arc::default());
+        let backend = Self::backend_at(other.address);
+        let (is_paused, paused) = mpsc::channel();
+        let (resume, resumed) = mpsc::channel();
+        self.state.lock().unwrap().pause = Some((is_paused.clone(), resumed));
+
+        thread::scope(move |scope| {
+            let backup = scope.spawn(move || {
+                let run = self.fixture.finish(command);
+                let _ = is_paused.send(false);
+                run
+            });
+            while paused.recv().unwrap() {
+                meanwhile(&backend);
+                resume.send(()).unwrap();
+            }
             backup.join().unwrap()
         })
     }

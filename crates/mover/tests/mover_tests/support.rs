@@ -104,6 +104,12 @@ impl Run {
         }
     }
 
+    /// How often a backup was repeated because files changed.
+    pub fn repeats(&self) -> usize {
+        let log = format!("{}{}", self.stdout, self.stderr);
+        log.matches("backing up again, because files changed").count()
+    }
+
     pub fn taken(&self) -> Vec<TakenSnapshot> {
         let lines = self.stdout.lines().filter(|l| l.starts_with("{\"taken\":"));
         let values = lines.map(|l| serde_json::from_str::<serde_json::Value>(l).unwrap());
@@ -348,6 +354,8 @@ impl Fixture {
             check: None,
             known: None,
             check_journal_replay: false,
+            has_hooks: false,
+            is_paused: false,
         }
     }
 

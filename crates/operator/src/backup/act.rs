@@ -469,6 +469,12 @@ async fn describe_job(
             .any(|claim| holdfast_api::drivers::is_file_by_file(claim, policy.copy_method));
     metadata.volume = claim.map(|claim| jobs::volumes::recorded::record(*claim));
 
+    let is_block = metadata.volume.as_ref().is_some_and(|volume| volume.is_block());
+    let has_hooks = policy.hooks.iter().any(|hooks| *hooks != Default::default());
+    let is_unguarded = metadata.read == Some(VolumeRead::Live) && !has_hooks && !metadata.safety;
+    let is_in_use = is_block && is_unguarded && !workloads.using(pvc).await?.is_empty();
+    metadata.changed_database = is_in_use.then(|| "disk.img".to_owned());
+
     let protection =
         protection::record(&ctx.cache, inputs).map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
     let own_tags = std::iter::once(metadata.tag()).chain(protection);
@@ -480,6 +486,8 @@ async fn describe_job(
         check: damage::backup_check(ctx, repository, view, &source),
         known: super::known::snapshots(ctx, repository, view, &source),
         check_journal_replay: false,
+        has_hooks,
+        is_paused: keeps_application_paused(view, policy),
         source,
         tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),
@@ -511,7 +519,7 @@ async fn describe_job(
         names::BACKUP_REPOSITORY_ID,
         repository.unique_id().unwrap_or_default(),
     );
-    if metadata.volume.is_some_and(|volume| volume.is_block()) {
+    if is_block {
         jobs::volumes::block::read_device(&mut mover);
     }
     Ok(mover)

@@ -136,6 +136,14 @@ pub fn sqlite() -> Result<()> {
     install(&["sqlite3"])
 }
 
+/// Installs Redis. Its checker is also its server, and the package `redis-server` would start a service.
+pub fn redis() -> Result<()> {
+    if available("redis-check-rdb") {
+        return Ok(());
+    }
+    install(&["redis-tools"])
+}
+
 /// Returns gosu, which runs a command as another user.
 pub fn gosu() -> Result<PathBuf> {
     binary(&["gosu"], "gosu")

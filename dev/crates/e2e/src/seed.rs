@@ -235,6 +235,8 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                     check: None,
                     known: None,
                     check_journal_replay: false,
+                    has_hooks: false,
+                    is_paused: false,
                 })
                 .collect(),
         },

@@ -15,7 +15,7 @@ const MIN_PAGE: u64 = 512;
 /// The most files that a backup watches, which bounds its memory and its requests to the volume.
 const MAX_FILES: usize = 10_000;
 
-/// The most recently modified files that consist of whole pages or are write-ahead logs.
+/// The most recently modified files that consist of whole pages or have the name of a write-ahead log or a manifest.
 #[derive(Debug, Default)]
 pub(crate) struct PagedFiles(BTreeSet<(SystemTime, PathBuf)>);
 
@@ -32,7 +32,9 @@ impl PagedFiles {
     /// Adds a regular file that the backup includes, if it has a matching size or name.
     pub(crate) fn add(&mut self, path: &Path, file: &Metadata) {
         let has_pages = file.len() > 0 && file.len().is_multiple_of(MIN_PAGE);
-        if (has_pages || is_wal(path.as_os_str()))
+        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
+        let is_manifest = name.starts_with(b"MANIFEST-") || name.ends_with(b".manifest");
+        if (has_pages || is_wal(path.as_os_str()) || is_manifest)
             && let Ok(modified) = file.modified()
         {
             self.0.insert((modified, path.to_owned()));
@@ -51,13 +53,33 @@ impl PagedFiles {
         }
     }
 
+    /// The `pg_wal` of a running PostgreSQL, if the backup has none of its segments.
+    pub(super) fn absent_postgres_log(&self) -> Option<PathBuf> {
+        let paths = || self.0.iter().map(|(_, path)| path);
+        let controls = paths().filter(|path| path.ends_with("global/pg_control"));
+        let mut logs = controls.filter_map(|path| Some(path.parent()?.with_file_name("pg_wal")));
+        logs.find(|log| {
+            // A link is a path in the application's container, so only its last name can be compared.
+            let target = log.read_link().unwrap_or_else(|_| log.clone());
+            let is_own = |at: &Path| at.parent() == log.parent() || !at.with_file_name("PG_VERSION").exists();
+            let segments = paths().filter(|path| path.file_name().is_some_and(|name| name.len() == 24));
+            let mut directories = segments.filter_map(|path| path.parent());
+            let is_running = log.with_file_name("postmaster.pid").exists() && log.symlink_metadata().is_ok();
+            is_running && !directories.any(|at| at.file_name() == target.file_name() && is_own(at))
+        })
+    }
+
     /// Pairs the files with their logs. The most recently written one comes first.
     pub(super) fn candidates(&self) -> Vec<Candidate<'_>> {
         let times: BTreeMap<_, _> = self.0.iter().map(|(time, path)| (path.as_path(), time)).collect();
 
         let mut candidates = Vec::new();
         for (modified, path) in &self.0 {
-            if !COMPANIONS.iter().any(|ending| ends_with(path, ending)) {
+            // Prometheus checks these files when it starts, and rebuilds them from its log.
+            let is_derived = path
+                .parent()
+                .is_some_and(|parent| parent.ends_with("chunks_head"));
+            if !is_derived && !COMPANIONS.iter().any(|ending| ends_with(path, ending)) {
                 let wal_modified = times.get(with_suffix(path, WAL_SUFFIX).as_path()).copied();
                 candidates.push(Candidate {
                     path,

@@ -1,7 +1,7 @@
 //! Finds a database that changed while a backup read the live volume, so that its copy may be inconsistent
 //! (`docs/design/backups.md#live-databases`).
 //!
-//! A database is a file of whole pages that is overwritten in place, or any file with SQLite's header.
+//! A database is a file of whole pages that is overwritten in place, any file with SQLite's header, or a manifest.
 
 mod candidates;
 mod locks;
@@ -33,20 +33,28 @@ const MAX_CHECKSUMS: usize = 64;
 const CHECKSUM_BYTES: u64 = 32 << 20;
 /// How long a process can write to mapped memory without a new modification time, with the kernel's default settings.
 const MODIFICATION_LAG: Duration = Duration::from_secs(60);
+/// The total size of the changed databases from which a backup is not repeated.
+const REPEAT_BYTES: u128 = 1 << 30;
 
-/// Runs `read`, in which an engine lists and reads the files of the request. Returns its result with the name of the
-/// largest database whose copy may be inconsistent. Protects the databases only on a live volume.
+/// Records a running PostgreSQL whose log the backup lacks, unless a hook or a rollback has taken care of it.
+pub(crate) fn record_absent_log(request: &mut BackupRequest, files: &PagedFiles) {
+    let is_guarded = request.has_hooks || request.is_paused;
+    if !is_guarded && let Some(log) = files.absent_postgres_log() {
+        record(&mut request.tags, &display(&request.read_from, &log));
+    }
+}
+
+/// Runs `read`, in which an engine lists and reads the files of the request. Returns its result, the name of the largest
+/// database whose copy may be inconsistent, and whether to try again. Protects the databases only on a live volume.
 pub(crate) fn watch<T>(
     request: &BackupRequest,
     files: &PagedFiles,
     read: impl FnOnce() -> Result<T, EngineError>,
-) -> Result<(T, Option<String>), EngineError> {
+) -> Result<(T, Option<String>, bool), EngineError> {
     if !is_live(&request.tags) {
         let copied = file_copy_start(&request.tags);
-        return Ok((
-            read()?,
-            copied.and_then(|start| written_since(request, files, start)),
-        ));
+        let changed = copied.and_then(|start| written_since(request, files, start));
+        return Ok((read()?, changed, false));
     }
 
     let candidates = files.candidates();
@@ -56,9 +64,15 @@ pub(crate) fn watch<T>(
 
         let result = read()?;
 
-        let changed = watched.par_iter().filter(|file| file.has_changed());
-        let largest = changed.max_by_key(|file| file.before.file.len());
-        Ok((result, largest.map(|file| display(&request.read_from, file.path))))
+        let changed: Vec<_> = watched.par_iter().filter(|file| file.has_changed()).collect();
+        let largest = changed.iter().max_by_key(|file| file.before.file.len());
+        let name = largest.map(|file| display(&request.read_from, file.path));
+
+        let bytes: u128 = changed.iter().map(|file| file.database_bytes()).sum();
+        // No attempt gets a log that is excluded or on another volume.
+        let lacks_log = recorded(&request.tags).is_some() || changed.iter().any(|file| file.lacks_wal());
+        let retry = name.is_some() && bytes < REPEAT_BYTES && !lacks_log && !request.is_paused;
+        Ok((result, name, retry))
     })
 }
 
@@ -108,7 +122,8 @@ fn written_since(request: &BackupRequest, files: &PagedFiles, start: Timestamp) 
     let candidates = files.candidates();
 
     let changed = candidates.iter().find(|Candidate { path, modified, .. }| {
-        *modified >= since && (path.symlink_metadata().is_ok_and(|file| has_pages(&file)) || is_sqlite(path))
+        let is_paged = || path.symlink_metadata().is_ok_and(|file| has_pages(&file));
+        *modified >= since && (is_paged() || is_sqlite(path) || is_manifest(path))
     })?;
     Some(display(&request.read_from, changed.path))
 }
@@ -148,6 +163,16 @@ pub(crate) fn is_sqlite(path: &Path) -> bool {
     first_bytes(path, SQLITE_HEADER.len() as u64).is_ok_and(|start| start == SQLITE_HEADER)
 }
 
+/// Whether the file lists the files of LevelDB, RocksDB or Redis's AOF. These only grow until the list changes.
+fn is_manifest(path: &Path) -> bool {
+    let start = |path: &Path| String::from_utf8(first_bytes(path, 512).ok()?).ok();
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if name.starts_with("MANIFEST-") {
+        return start(&path.with_file_name("CURRENT")) == Some(format!("{name}\n"));
+    }
+    name.ends_with(".manifest") && start(path).is_some_and(|s| s.starts_with("file ") && s.contains(" seq "))
+}
+
 fn first_bytes(path: &Path, count: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open(path)?.take(count).read_to_end(&mut bytes)?;
@@ -161,6 +186,7 @@ fn checksum_of_start(path: &Path, bytes: u64) -> Option<String> {
 struct WatchedFile<'a> {
     path: &'a Path,
     includes_wal: bool,
+    is_manifest: bool,
     before: State,
     /// The length and checksum of the file's start. A database that grows also rewrites its first pages.
     start: Option<(u64, String)>,
@@ -171,9 +197,24 @@ impl<'a> WatchedFile<'a> {
         Some(Self {
             path: candidate.path,
             includes_wal: candidate.includes_wal,
+            is_manifest: is_manifest(candidate.path),
             before: State::read(candidate.path)?,
             start: None,
         })
+    }
+
+    fn lacks_wal(&self) -> bool {
+        !self.includes_wal && !self.before.wal_header.is_empty()
+    }
+
+    /// The size of the file, or of all files beside a manifest.
+    fn database_bytes(&self) -> u128 {
+        if !self.is_manifest {
+            return self.before.file.len().into();
+        }
+        let entries = self.path.with_file_name(".").read_dir().into_iter().flatten();
+        let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
+        files.map(|file| u128::from(file.len())).sum()
     }
 
     /// Whether the copy may be inconsistent. This does not depend on whether the file was locked.
@@ -181,12 +222,12 @@ impl<'a> WatchedFile<'a> {
         let before = &self.before;
         let had_wal = self.includes_wal || !before.wal_header.is_empty();
         let Some(after) = State::read(self.path) else {
-            return had_wal;
+            return had_wal || self.is_manifest;
         };
 
         // SQLite resets a log only after a checkpoint, so one that was empty at first matters only if pages have changed.
         let is_reset = after.wal_header != before.wal_header;
-        if !before.wal_header.is_empty() && (is_reset || !self.includes_wal) {
+        if self.lacks_wal() || (is_reset && !before.wal_header.is_empty()) {
             return true;
         }
 
@@ -194,7 +235,7 @@ impl<'a> WatchedFile<'a> {
         // the numbers of deleted inodes.
         let has_wal = had_wal || !after.wal_header.is_empty();
         if after.file.ino() != before.file.ino() || after.file.created().ok() != before.file.created().ok() {
-            return has_wal;
+            return has_wal || self.is_manifest;
         }
         self.is_overwritten(&after.file, has_wal)
     }
@@ -204,7 +245,7 @@ impl<'a> WatchedFile<'a> {
 
         // An encrypted SQLite database lacks the header.
         let is_written = after.len() != before.len() || after.modified().ok() != before.modified().ok();
-        if is_written && (has_wal || is_sqlite(self.path)) {
+        if is_written && (has_wal || self.is_manifest || is_sqlite(self.path)) {
             return true;
         }
         if !has_pages(before) || !has_pages(after) {

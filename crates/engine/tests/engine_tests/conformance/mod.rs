@@ -70,6 +70,8 @@ impl Fixture {
             tags: BTreeMap::from([("team".to_owned(), "blue, red".to_owned())]),
             description: None,
             options: BackupOptions::default(),
+            has_hooks: false,
+            is_paused: false,
         }
     }
 }

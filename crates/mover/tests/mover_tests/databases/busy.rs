@@ -1,6 +1,8 @@
 //! Takes many backups beside an application that writes to an SQLite database all the time, and restores each of them.
 
-use super::{Application, backup_command, changed_database, finding, in_pod, list, live_item, taken};
+use super::{
+    Application, backup_command, changed_database, finding, in_pod, list, live_item, paused_item, taken,
+};
 use crate::bucket::Bucket;
 use crate::restic_key::use_small_packs;
 use crate::restores::restore_item;
@@ -80,7 +82,7 @@ fn without_locks_backups_are_corrupt_and_reported(bucket: &Bucket) {
     let mut application = connect(&database);
 
     // The mover takes no locks through a writable mount.
-    let command = backup_command(bucket, live_item(fixture, "uid"));
+    let command = backup_command(bucket, paused_item(fixture, "uid"));
     let run = bucket.pause_backup(command, || {
         // The engine may read the log at any time, but the log never has both changes.
         for order in ["ASC", "DESC"] {

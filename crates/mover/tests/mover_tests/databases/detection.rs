@@ -1,6 +1,6 @@
 //! Tests which changes during a live backup count as those of a database, and that the repository keeps the finding.
 
-use super::{Application, backup_command, changed_database, finding, list, live_item, taken};
+use super::{Application, backup_command, changed_database, finding, list, paused_item, taken};
 use crate::bucket::Bucket;
 use crate::restores::restore_item;
 use crate::support::{batch, member, on_both_engines, random_bytes, source};
@@ -21,13 +21,15 @@ on_both_engines! {
     copy_made_file_by_file_reports_a_database_that_was_in_use, "needs kopia";
     safety_backup_records_a_changed_database, "slow, needs kopia";
     next_backup_does_not_reuse_a_copy_that_lacks_a_write_to_mapped_memory, "needs kopia";
+    database_whose_manifest_changed_is_reported: "slow", "slow, needs kopia";
+    running_postgres_is_reported_unless_the_backup_has_its_log: "slow", "slow, needs kopia";
     sqlite_is_recognized_by_its_header: "needs sqlite", "slow, needs kopia, sqlite";
 }
 
-const PAGE: u64 = 4096;
+pub(super) const PAGE: u64 = 4096;
 
 /// Creates a sparse file in the volume that was last written an hour ago.
-fn create(bucket: &Bucket, name: &str, bytes: u64) -> PathBuf {
+pub(super) fn create(bucket: &Bucket, name: &str, bytes: u64) -> PathBuf {
     let path = bucket.fixture.path("source").join(name);
     let file = File::create(&path).unwrap();
     file.set_len(bytes).unwrap();
@@ -36,7 +38,7 @@ fn create(bucket: &Bucket, name: &str, bytes: u64) -> PathBuf {
     path
 }
 
-fn write_page(path: &Path, number: u64) {
+pub(super) fn write_page(path: &Path, number: u64) {
     let file = File::options().write(true).open(path).unwrap();
     file.write_all_at(&random_bytes(PAGE as usize), number * PAGE)
         .unwrap();
@@ -48,13 +50,13 @@ fn back_up(bucket: &Bucket, item: BackupItem, change: impl FnOnce()) -> Option<S
 }
 
 fn back_up_live(bucket: &Bucket, uid: &str, change: impl FnOnce()) -> Option<String> {
-    back_up(bucket, live_item(&bucket.fixture, uid), change)
+    back_up(bucket, paused_item(&bucket.fixture, uid), change)
 }
 
 fn changed_database_is_recorded_until_its_backup_is_deleted(bucket: &Bucket) {
     let control = create(bucket, "control", 2 * PAGE);
     let table = create(bucket, "sub/table, 1", 10 * PAGE);
-    let item = live_item(&bucket.fixture, "uid");
+    let item = paused_item(&bucket.fixture, "uid");
     let backup = taken(&bucket.pause_backup(backup_command(bucket, item.clone()), || {
         write_page(&control, 0);
         write_page(&table, 5);
@@ -96,7 +98,7 @@ fn other_changes_are_not_reported(bucket: &Bucket) {
     let replaced = create(bucket, "replaced", PAGE);
     let deleted = create(bucket, "deleted", PAGE);
 
-    let mut item = live_item(&bucket.fixture, "uid");
+    let mut item = paused_item(&bucket.fixture, "uid");
     item.options.ignore = Some(vec!["excluded.*".to_owned()]);
     let found = back_up(bucket, item, || {
         for (path, pages) in &appended {
@@ -139,7 +141,7 @@ fn copy_of_the_volume_reports_nothing(bucket: &Bucket) {
 fn copy_made_file_by_file_reports_a_database_that_was_in_use(bucket: &Bucket) {
     let table = create(bucket, "table", PAGE);
     let back_up_copy = |uid| {
-        let mut item = live_item(&bucket.fixture, uid);
+        let mut item = paused_item(&bucket.fixture, uid);
         let mut metadata = BackupMetadata::from_tags(&item.tags).unwrap();
         metadata.read = Some(VolumeRead::CopiedAfter(jiff::Timestamp::now()));
         metadata.file_by_file = true;
@@ -154,7 +156,7 @@ fn copy_made_file_by_file_reports_a_database_that_was_in_use(bucket: &Bucket) {
 
 fn safety_backup_records_a_changed_database(bucket: &Bucket) {
     let table = create(bucket, "table", PAGE);
-    let mut item = live_item(&bucket.fixture, "uid");
+    let mut item = paused_item(&bucket.fixture, "uid");
     let mut metadata = BackupMetadata::from_tags(&item.tags).unwrap();
     metadata.safety = true;
     item.tags.extend([metadata.tag()]);
@@ -175,7 +177,7 @@ fn next_backup_does_not_reuse_a_copy_that_lacks_a_write_to_mapped_memory(bucket:
     });
     assert_eq!(found.as_deref(), Some("mapped"));
 
-    let items = vec![live_item(&bucket.fixture, "idle")];
+    let items = vec![paused_item(&bucket.fixture, "idle")];
     let next = bucket.run(Operation::Backup { items });
     assert_eq!(finding(bucket, &next), None);
 
@@ -183,6 +185,79 @@ fn next_backup_does_not_reuse_a_copy_that_lacks_a_write_to_mapped_memory(bucket:
     let item = restore_item(&bucket.fixture, &taken(&next), Existing::Reject);
     bucket.run(Operation::Restore { item });
     bucket.fixture.assert_restored("");
+}
+
+fn database_whose_manifest_changed_is_reported(bucket: &Bucket) {
+    let write =
+        |name: &str, text: &str| fs::write(bucket.fixture.path("source/sub").join(name), text).unwrap();
+    write("CURRENT", "MANIFEST-000004\n");
+    write("MANIFEST-000004", "edit");
+    write("my.aof.manifest", "file my.aof.1.base.rdb seq 1 type b\n");
+
+    for (name, text, expected) in [
+        ("000005.log", "commit", None),
+        ("MANIFEST-000004", "edit, edit", Some("sub/MANIFEST-000004")),
+        (
+            "my.aof.manifest",
+            "file my.aof.2.base.rdb seq 2 type b\n",
+            Some("sub/my.aof.manifest"),
+        ),
+    ] {
+        assert_eq!(
+            back_up_live(bucket, name, || write(name, text)).as_deref(),
+            expected
+        );
+    }
+
+    let reopen = || {
+        write("MANIFEST-000009", "edit");
+        write("CURRENT", "MANIFEST-000009\n");
+        fs::remove_file(bucket.fixture.path("source/sub/MANIFEST-000004")).unwrap();
+    };
+    assert!(back_up_live(bucket, "reopened", reopen).is_some());
+}
+
+fn running_postgres_is_reported_unless_the_backup_has_its_log(bucket: &Bucket) {
+    let fixture = &bucket.fixture;
+    let add = |name: &str| {
+        fixture.directory(&format!("source/{}", name.rsplit_once('/').unwrap().0), 0o755);
+        create(bucket, name, 2 * PAGE)
+    };
+    let link = |target: &str| {
+        let _ = fs::remove_file(fixture.path("source/pg16/pg_wal"));
+        std::os::unix::fs::symlink(target, fixture.path("source/pg16/pg_wal")).unwrap();
+    };
+    let is_reported = |item| {
+        let found = finding(bucket, &bucket.run(Operation::Backup { items: vec![item] }));
+        found.inspect(|name| assert_eq!(name, "pg16/pg_wal")).is_some()
+    };
+
+    // An upgrade has left the old cluster with its own log.
+    for directory in ["pg15/pg_wal", "pg16_wal"] {
+        add(&format!("{directory}/00000001000000000000000A"));
+    }
+    for name in ["pg15/PG_VERSION", "pg16/PG_VERSION", "pg16/global/pg_control"] {
+        add(name);
+    }
+    link("/wal/pg_wal");
+    assert!(!is_reported(fixture.item_of_copy("stopped")));
+
+    add("pg16/postmaster.pid");
+    assert!(is_reported(fixture.item_of_copy("running")));
+    assert!(!is_reported(BackupItem {
+        has_hooks: true,
+        ..fixture.item_of_copy("hooks")
+    }));
+
+    link("/pgdata/pg16_wal");
+    assert!(!is_reported(fixture.item_of_copy("same-volume")));
+    let mut excluded = fixture.item_of_copy("excluded");
+    excluded.options.ignore = Some(vec!["/pg16_wal".to_owned()]);
+    assert!(is_reported(excluded));
+
+    fs::remove_file(fixture.path("source/pg16/pg_wal")).unwrap();
+    fixture.directory("source/pg16/pg_wal", 0o755);
+    assert!(is_reported(fixture.item_of_copy("mount-point")));
 }
 
 fn sqlite_is_recognized_by_its_header(bucket: &Bucket) {
@@ -201,7 +276,7 @@ fn sqlite_is_recognized_by_its_header(bucket: &Bucket) {
 fn retry_records_the_database_that_an_interrupted_kopia_backup_could_not() {
     let bucket = &Bucket::new(EngineKind::Kopia);
     let table = create(bucket, "table", PAGE);
-    let item = live_item(&bucket.fixture, "uid");
+    let item = paused_item(&bucket.fixture, "uid");
 
     let mut command = backup_command(bucket, item.clone());
     let kill = r#"case "$*" in *"snapshot pin"*) kill -9 $PPID; exit 1;; esac"#;

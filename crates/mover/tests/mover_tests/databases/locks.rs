@@ -1,6 +1,6 @@
 //! Tests that the locks of a backup give way to the application.
 
-use super::{Application, backup_command, finding, in_pod, live_item, taken, with_read_only_mount};
+use super::{Application, backup_command, finding, in_pod, paused_item, taken, with_read_only_mount};
 use crate::bucket::Bucket;
 use crate::ext4::empty_volume;
 use crate::support::{on_both_engines, random_bytes, wait_until};
@@ -20,7 +20,7 @@ on_both_engines! {
 
 /// Runs `meanwhile` during a backup in a pod, and returns the backup's finding.
 fn back_up(bucket: &Bucket, meanwhile: impl FnOnce()) -> Option<String> {
-    let command = backup_command(bucket, live_item(&bucket.fixture, "uid"));
+    let command = backup_command(bucket, paused_item(&bucket.fixture, "uid"));
     let run = bucket.pause_backup(in_pod(&bucket.fixture, &command, 0), meanwhile);
     finding(bucket, &run)
 }
@@ -133,7 +133,7 @@ fn application_gets_the_same_results_as_without_a_backup(bucket: &Bucket) {
 
     // The backup itself may fail, because the steps delete files that kopia has listed.
     let steps = start("source");
-    let command = backup_command(bucket, live_item(&bucket.fixture, "uid"));
+    let command = backup_command(bucket, paused_item(&bucket.fixture, "uid"));
     let mut results = None;
     bucket.pause_backup(in_pod(&bucket.fixture, &command, 0), || {
         results = Some(steps.map(|finish| finish()));
@@ -188,7 +188,7 @@ fn application_restarts_in_exclusive_mode_at_once_beside_two_backups() {
     let path = volume.join("app.db");
     let mut application = Application::create(&path);
 
-    let mut item = live_item(&second.fixture, "second");
+    let mut item = paused_item(&second.fixture, "second");
     item.read_from = volume.display().to_string();
     let command = with_read_only_mount(&backup_command(second, item), &volume, "");
 
@@ -212,7 +212,7 @@ fn locks_end_before_the_log_fills_the_volume() {
     let mut application = Application::create(&path);
     assert_eq!(application.run("PRAGMA wal_autocheckpoint=100;"), "100");
 
-    let mut item = live_item(&bucket.fixture, "uid");
+    let mut item = paused_item(&bucket.fixture, "uid");
     item.read_from = volume.path().display().to_string();
     let command = with_read_only_mount(&backup_command(bucket, item), volume.path(), "");
 

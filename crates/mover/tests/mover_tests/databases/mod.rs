@@ -3,7 +3,9 @@
 mod busy;
 mod detection;
 mod locks;
+mod repeats;
 mod restores;
+mod servers;
 mod sqlite;
 
 use crate::bucket::Bucket;
@@ -25,6 +27,14 @@ fn live_item(fixture: &Fixture, uid: &str) -> BackupItem {
     BackupItem {
         tags: [BackupMetadata::new("data", Default::default()).tag()].into(),
         ..fixture.item(uid)
+    }
+}
+
+/// Like [`live_item`], but the mover reports a changed database without repeating the backup.
+fn paused_item(fixture: &Fixture, uid: &str) -> BackupItem {
+    BackupItem {
+        is_paused: true,
+        ..live_item(fixture, uid)
     }
 }
 

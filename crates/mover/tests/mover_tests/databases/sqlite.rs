@@ -1,6 +1,6 @@
 //! Tests when the locks protect an SQLite database in a backup, by changing the database at a known point.
 
-use super::{Application, backup_command, finding, in_pod, live_item};
+use super::{Application, backup_command, finding, in_pod, paused_item};
 use crate::bucket::Bucket;
 use crate::support::on_both_engines;
 use holdfast_protocol::work::{BackupItem, EngineKind};
@@ -29,7 +29,7 @@ fn application(bucket: &Bucket) -> Application {
 }
 
 fn item(bucket: &Bucket) -> BackupItem {
-    live_item(&bucket.fixture, "uid")
+    paused_item(&bucket.fixture, "uid")
 }
 
 /// Takes a backup in a pod during which `change` runs, and returns its finding.
@@ -152,7 +152,7 @@ fn without_locks_only_a_checkpoint_is_reported(bucket: &Bucket) {
         ("INSERT INTO t VALUES(2);", None),
         ("PRAGMA wal_checkpoint;", Some(NAME)),
     ] {
-        let command = backup_command(bucket, live_item(&bucket.fixture, &sql[..6]));
+        let command = backup_command(bucket, paused_item(&bucket.fixture, &sql[..6]));
         let run = bucket.pause_backup(command, || drop(application.run(sql)));
         assert_eq!(finding(bucket, &run).as_deref(), expected, "{sql}");
     }

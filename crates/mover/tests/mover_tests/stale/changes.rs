@@ -269,13 +269,13 @@ fn backup_that_lacks_a_file_is_repeated() {
 
 #[test]
 #[ignore = "needs kopia"]
-fn backup_that_lacks_a_file_twice_is_partial() {
+fn backup_that_lacks_a_file_three_times_is_partial() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     let partial = run(fixture, item(fixture, "uid", false), &hiding(fixture, 9));
 
     assert_eq!(partial.taken()[0].files_failed, 1);
     assert!(partial.stderr.contains("sub/b"), "{}", partial.stderr);
-    assert_eq!(fs::read(fixture.path("attempts")).unwrap().len(), 2);
+    assert_eq!(fs::read(fixture.path("attempts")).unwrap().len(), 3);
     connect(fixture);
     assert_eq!(manifests(fixture).len(), 1);
 }

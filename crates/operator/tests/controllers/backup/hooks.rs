@@ -144,6 +144,38 @@ impl Test {
 }
 
 #[tokio::test(start_paused = true)]
+async fn live_device_of_a_running_pod_is_doubtful_without_hooks() {
+    for (method, before, after, phase, is_doubtful) in [
+        ("Direct", &[][..], &[][..], "Running", true),
+        ("Direct", &[], &[], "Succeeded", false),
+        ("Direct", &["flush"], &[], "Running", false),
+        ("Direct", &["freeze"], &["thaw"], "Running", false),
+        ("Snapshot", &[], &[], "Running", false),
+    ] {
+        let test = Test::new(method, hooks(before), hooks(after));
+        let fixture = &test.fixture;
+        let make_block = |pvc: &mut Value| pvc["spec"]["volumeMode"] = json!("Block");
+        fixture.server.edit(crate::backup::csi::SOURCE, make_block);
+        pod(fixture, "db", json!({}), "data", phase);
+        test.settle().await;
+        if method == "Snapshot" {
+            crate::backup::csi::advance(fixture).await;
+        }
+
+        let job = fixture.job_of("a").expect(method);
+        let item = &crate::jobs::pod_fields::work(&job)["operation"]["backup"]["items"][0];
+        let tag = item["tags"]["kopiur-meta"].as_str().unwrap();
+        assert_eq!(
+            tag.contains(r#""changedDatabase":"disk.img""#),
+            is_doubtful,
+            "{item}"
+        );
+        assert_eq!(item["hasHooks"] == true, !before.is_empty(), "{item}");
+        assert_eq!(item["isPaused"] == true, !after.is_empty(), "{item}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn application_resumes_as_soon_as_the_volume_snapshot_is_taken() {
     let test = Test::freezing("Snapshot");
     assert_eq!(test.settle().await, "freeze");

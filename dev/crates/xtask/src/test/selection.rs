@@ -24,6 +24,8 @@ pub enum Need {
     Kopia,
     Restic,
     Sqlite,
+    Redis,
+    Postgres,
     Weed,
     Tinyproxy,
     Prometheus,
@@ -65,6 +67,11 @@ impl Need {
                 "needs restic",
             ),
             Self::Sqlite => unless(any(&["sqlite3"]) || can_install(), "needs sqlite3"),
+            Self::Redis => unless(any(&["redis-check-rdb"]) || can_install(), "needs redis-tools"),
+            Self::Postgres => unless(
+                cluster::image::postgres_installation().is_some(),
+                "needs the Debian package postgresql",
+            ),
             Self::Weed => unless(any(&["weed"]) || micromamba(), "needs SeaweedFS or micromamba"),
             Self::S3Servers | Self::Prometheus => unless(micromamba(), "needs micromamba"),
             Self::Helm => unless(any(&["helm"]) || has_go(), "needs helm, micromamba or Go"),
@@ -118,6 +125,7 @@ impl Need {
             Self::LocalPath => vec![cluster::local_path(workspace)?],
             Self::Lua => vec![cluster::lua()?],
             Self::Sqlite => cluster::sqlite().map(|()| Vec::new())?,
+            Self::Redis => cluster::redis().map(|()| Vec::new())?,
             Self::Weed => cluster::weed()?.into_iter().collect(),
             // The quota tests take their RBAC rules from the chart.
             Self::Helm | Self::ControlPlane => vec![cluster::helm(workspace)?],
@@ -133,6 +141,7 @@ impl Need {
             | Self::LocalCluster
             | Self::Csi
             | Self::Databases
+            | Self::Postgres
             | Self::Ipv6
             | Self::TwoNodes => Vec::new(),
         })
