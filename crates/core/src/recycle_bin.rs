@@ -265,6 +265,10 @@ pub fn assess(
     let holds_last = !last.is_empty() && (was_held || is_backed_up());
 
     for (index, entry) in entries.iter_mut().enumerate() {
+        if entry.class != Class::Routine {
+            // The window may have grown, or a flood may have been revealed, since the entry was created.
+            entry.expires_at = after(entry.deleted_at, rules.window).max(entry.expires_at);
+        }
         let day = entry.backup.day();
         let exceeded = match entry.class {
             Class::Routine => false,
@@ -339,7 +343,7 @@ fn is_replaced(held: Backup, entries: &[Entry], kept: &[Backup]) -> bool {
     kept.iter().chain(better).any(|other| other.replaces(held))
 }
 
-/// Gives the whole window to the prunes of any 24 hours in which the source lost much of its history. Routine prunes
+/// Marks as a flood the prunes of any 24 hours in which the source lost much of its history. Routine prunes
 /// stay in the bin for that long, so the first prunes of a flood are still there when the last ones reveal it.
 fn mark_floods(entries: &mut [Entry], remaining: &BTreeSet<i64>, rules: Rules) {
     let ends = flood_ends(entries, remaining, rules);
@@ -348,7 +352,6 @@ fn mark_floods(entries: &mut [Entry], remaining: &BTreeSet<i64>, rules: Rules) {
         let next = ends.get(ends.partition_point(|end| *end < entry.deleted_at));
         if next.is_some_and(|end| end.duration_since(entry.deleted_at) < DAY) {
             entry.class = Class::Flood;
-            entry.expires_at = expiry(Class::Flood, entry.deleted_at, rules.window).max(entry.expires_at);
         }
     }
 }

@@ -438,7 +438,10 @@ async fn act(
                 .await;
         }
         Action::Extend(until) => {
-            let patch = json!({ "spec": { "cause": Cause::Flood, "expiresAt": until } });
+            let mut patch = json!({ "spec": { "expiresAt": until } });
+            if entry.spec.cause == Cause::Routine {
+                patch["spec"]["cause"] = json!(Cause::Flood);
+            }
             ctx.writer.update(entry, patch).await?;
         }
         Action::SetStatus(status) => {

@@ -59,7 +59,7 @@ pub enum Action {
     Move,
     /// Remove the `delete-now` annotation, because the snapshot is pinned.
     RefuseDeleteNow,
-    /// Change the cause to Flood, and postpone the expiry to this time.
+    /// Postpone the expiry to this time. A routine prune gets the cause Flood.
     Extend(Timestamp),
     /// Store this status, in which the hold or the approval has changed.
     SetStatus(Box<DeletedSnapshotStatus>),
@@ -671,9 +671,10 @@ impl<'a> SourceReview<'a> {
         core: &recycle_bin::Entry,
         status: DeletedSnapshotStatus,
     ) -> Option<Action> {
+        let is_postponed = core.expires_at > entry.spec.expires_at && !entry.is_delete_now_requested();
         if self.started_job(entry).is_some() {
             None
-        } else if core.class != class(entry.spec.cause) && !self.is_deferred(entry) {
+        } else if (is_postponed || core.class != class(entry.spec.cause)) && !self.is_deferred(entry) {
             Some(Action::Extend(core.expires_at))
         } else if entry.is_pinned() && entry.annotations().contains_key(names::DELETE_NOW) {
             Some(Action::RefuseDeleteNow)

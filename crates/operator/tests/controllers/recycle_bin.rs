@@ -240,6 +240,51 @@ async fn deleted_snapshot_goes_at_once_and_its_data_after_the_window() {
 }
 
 #[tokio::test]
+async fn longer_window_postpones_entries_for_good_except_routine_prunes_and_purged_ones() {
+    let mut bin = Bin::new(6, 10).await;
+    bin.backup("new", 0);
+    bin.prune().await;
+    bin.keep_latest(5).await;
+    bin.delete(&["s1", "s2"]).await;
+    let causes = bin.fixture.causes();
+    assert_eq!(causes, ["External", "External", "RetentionChange", "Routine"]);
+    let stay = |bin: &Bin, name| {
+        let spec = &bin.entry(name).1["spec"];
+        let time = |value: &Value| value.as_str().unwrap().parse::<Timestamp>().unwrap();
+        let deleted_at = time(&spec["snapshot"]["deletedAt"]);
+        time(&spec["expiresAt"]).duration_since(deleted_at).as_hours()
+    };
+    let routine = stay(&bin, "s5");
+
+    bin.fixture.set_window("96h");
+    bin.request("s2", names::DELETE_NOW).await;
+    assert_eq!(stay(&bin, "s2"), 72);
+    bin.pass(1).await;
+    assert_eq!(bin.destroyed, ["s2"]);
+    assert_eq!(["s1", "s4", "s5"].map(|name| stay(&bin, name)), [96, 96, routine]);
+    assert_eq!(bin.fixture.causes(), causes[1..]);
+
+    bin.fixture.set_window("1h");
+    bin.fixture = bin.fixture.restarted();
+    bin.pass(94).await;
+    assert_eq!(bin.destroyed, ["s2", "s5"]);
+    bin.pass(3).await;
+    assert_eq!(bin.destroyed, ["s1", "s2", "s4", "s5"]);
+}
+
+#[tokio::test]
+async fn longer_window_saves_an_entry_that_is_due() {
+    let mut bin = Bin::new(3, 10).await;
+    bin.delete(&["s1"]).await;
+    bin.pass(71).await;
+    bin.jump(65);
+    bin.fixture.set_window("720h");
+    bin.settle().await;
+    bin.pass(3).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+}
+
+#[tokio::test]
 async fn routine_prunes_expire_at_the_shared_time_and_others_after_the_window() {
     let mut bin = Bin::new(4, 10).await;
     bin.backup("new", 0);
