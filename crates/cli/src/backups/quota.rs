@@ -202,20 +202,16 @@ impl Limit {
                     let views =
                         by_source.remove(&(Some(policy.name_any()), Some(pvc), Some(&repository.name)));
                     let backups = views.iter().flatten().filter_map(|view| input.charged(view));
-                    let source = Source {
-                        backups: backups
-                            .map(|completed| Backup {
-                                completed,
-                                bytes: 0,
-                                logical_bytes: 0,
-                                is_last_good: false,
-                            })
-                            .collect(),
+                    let backups = backups.map(|completed| Backup {
+                        completed,
+                        ..Backup::default()
+                    });
+                    sources.push(Source {
+                        backups: backups.collect(),
                         keep: input.keep,
                         interval: (!policy.spec.suspend).then_some(interval),
-                        unfinished: 0,
-                    };
-                    sources.push(source.pruned());
+                        ..Source::default()
+                    });
                 }
             }
         }

@@ -271,6 +271,39 @@ async fn limit_below_what_retention_keeps_gets_one_verdict_that_advises_no_delet
 }
 
 #[tokio::test(start_paused = true)]
+async fn count_limit_that_fits_the_rules_allows_for_the_last_good_backups() {
+    // The good backup is outside all periods, or takes the place of its month's newest.
+    for keep in ["latest=2", "latest=0,daily=2,monthly=1"] {
+        let env = TestEnv::without_reconcilers();
+        install(&env);
+        env.add_application("shop", "db", &["data-db-0", "data-db-1"])
+            .await;
+        env.start_operator().await;
+        env.init("").await;
+        env.ok(&format!("protect deployment/db --keep {keep}")).await;
+        let good = env.names("snapshots");
+        set_count_limit(&env, 4).await;
+
+        let first = json!({ "changedDatabase": "PostgreSQL in pgdata" });
+        let doubtful = json!({ "result": { "backedUp": { "first": first } } });
+        env.set_fault(Op::Backup, Fault::Report(doubtful));
+        assert_backups_run_for_a_week(&env).await;
+        let kept = env.names("snapshots");
+        assert!(
+            kept.len() == 6 && good.iter().all(|name| kept.contains(name)),
+            "{kept:?}"
+        );
+        assert!(!env.findings("").await.concat().contains("InvalidQuota"));
+
+        // The allowance is no room for more.
+        set_count_limit(&env, 3).await;
+        blocked_backup(&env, "db")
+            .await
+            .assert_has("raise the limit to 4 backups");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn rollback_at_the_limit_does_not_warn_about_an_undo_that_fits() {
     let env = protected(&[("v1", MIB)]).await;
     env.ok("backup wiki").await;
@@ -385,6 +418,115 @@ async fn verdict_at_a_size_limit_names_neither_a_managed_backup_nor_a_sufficient
         assert!(!advice.text.contains("kubectl"), "{advice}");
     }
     assert!(backups.iter().all(|name| env.names("snapshots").contains(name)));
+}
+
+/// Takes a backup of a volume whose only file is new.
+async fn back_up_new_file(env: &TestEnv, name: &str, bytes: u64) {
+    env.set_files("data", &[(name, bytes)]);
+    env.ok("backup wiki").await;
+}
+
+/// Adds the suspended policy `blog`, with two backups of this size.
+async fn add_retired_pvc(env: &TestEnv, bytes: u64) {
+    env.add_application("shop", "blog", &["posts"]).await;
+    env.set_files("posts", &[("post-1", bytes)]);
+    env.ok("protect deployment/blog").await;
+    env.set_files("posts", &[("post-2", bytes)]);
+    env.ok("backup blog").await;
+    env.put("snapshotpolicies/blog", json!({ "spec": { "suspend": true } }));
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_at_a_size_limit_names_the_retention_that_fits_and_no_deletion_that_frees_too_little() {
+    let env = protected(&[("v1", MIB * 19 / 10)]).await;
+    set_retention(
+        &env,
+        json!({ "keepLatest": 3, "keepDaily": 14, "keepMonthly": 6 }),
+    )
+    .await;
+    back_up_new_file(&env, "v2", MIB * 19 / 10).await;
+    add_retired_pvc(&env, 1536).await;
+    set_limit(&env, "3Mi").await;
+
+    let advice = blocked_backup(&env, "wiki").await;
+    advice
+        .assert_has("`protect --keep latest=1` for policy wiki")
+        .assert_has("That prunes 1 backup, from 20");
+    assert!(!advice.text.contains("delete"), "{advice}");
+
+    env.ok("protect deployment/wiki --keep latest=1 --yes").await;
+    assert_backups_run_for_a_week(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_at_a_size_limit_gives_up_the_oldest_history_of_only_the_policy_that_takes_the_room() {
+    let env = protected(&[("v0", 2 * MIB)]).await;
+    set_retention(
+        &env,
+        json!({ "keepLatest": 2, "keepDaily": 14, "keepMonthly": 6 }),
+    )
+    .await;
+    env.add_application("shop", "blog", &["posts"]).await;
+    env.set_files("posts", &[("post", 1024)]);
+    env.ok("protect deployment/blog").await;
+    for day in 1..6 {
+        env.set_files("data", &[(&format!("v{day}"), 2 * MIB)]);
+        env.advance("1d").await;
+    }
+    set_limit(&env, "9Mi").await;
+
+    let advice = blocked_backup(&env, "wiki").await;
+    advice.assert_has("`protect --keep latest=2,daily=4` for policy wiki. That prunes 2 backups");
+    assert!(!advice.text.contains("policy blog"), "{advice}");
+
+    env.ok("protect deployment/wiki --keep latest=2,daily=4 --yes")
+        .await;
+    assert_none_waits(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_at_a_size_limit_names_the_backup_of_a_retired_pvc_once_it_is_measured() {
+    let env = protected(&[("v1", MIB)]).await;
+    set_limit(&env, "1Gi").await;
+    add_retired_pvc(&env, 4 * MIB).await;
+    let mut retired = env.names("snapshots");
+    retired.retain(|name| name.starts_with("blog"));
+
+    env.set_fault(Op::List, Fault::Stall);
+    set_limit(&env, "8Mi").await;
+    let advice = blocked_backup(&env, "wiki").await;
+    advice.assert_has("not measured yet");
+    assert!(!advice.text.contains("kubectl delete"), "{advice}");
+
+    env.clear_faults();
+    env.advance("5m").await;
+    assert_eq!(advised_deletions(&env.ok("quota").await), retired[..1]);
+    env.delete(&format!("snapshots/{}", retired[0]));
+    assert_none_waits(&env).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn verdict_names_a_backup_that_is_kept_for_a_loss_only_after_the_loss_is_accepted() {
+    for hard in [json!({ QUOTA_SIZE: "8Mi" }), json!({ QUOTA_COUNT: "2" })] {
+        let env = protected(&[("all", 8 * MIB)]).await;
+        let exempt = env.names("snapshots");
+        set_retention(&env, json!({ "keepLatest": 2 })).await;
+        for name in ["v1", "v2"] {
+            back_up_new_file(&env, name, 1024).await;
+        }
+        env.put("resourcequotas/backups", json!({ "spec": { "hard": hard } }));
+        env.advance("2m").await;
+
+        let advice = blocked_backup(&env, "wiki").await;
+        advice.assert_has("waiting for quota");
+        assert!(!advice.text.contains("kubectl delete"), "{advice}");
+
+        env.ok("accept data").await;
+        env.advance("2m").await;
+        assert_eq!(advised_deletions(&env.ok("quota").await), exempt, "{hard}");
+        env.delete(&format!("snapshots/{}", exempt[0]));
+        assert_none_waits(&env).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

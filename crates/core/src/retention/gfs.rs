@@ -30,18 +30,30 @@ pub struct Keep {
 impl Keep {
     /// Whether all counts are unset or 0. Such a policy prunes nothing, because it is most likely a mistake.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
-        let Self {
-            latest,
-            hourly,
-            daily,
-            weekly,
-            monthly,
-            annual,
-        } = self;
-        [latest, hourly, daily, weekly, monthly, annual]
-            .into_iter()
-            .all(|count| count.unwrap_or(0) == 0)
+    pub fn is_empty(mut self) -> bool {
+        self.counts_mut().iter().all(|(_, count)| count.unwrap_or(0) == 0)
+    }
+
+    /// Each count with its name in `protect --keep`, from the shortest period to the longest.
+    pub fn counts_mut(&mut self) -> [(&'static str, &mut Option<u32>); 6] {
+        [
+            ("latest", &mut self.latest),
+            ("hourly", &mut self.hourly),
+            ("daily", &mut self.daily),
+            ("weekly", &mut self.weekly),
+            ("monthly", &mut self.monthly),
+            ("annual", &mut self.annual),
+        ]
+    }
+
+    /// The next shorter rules for at most `most` backups, in which the longest period has one less. `None` after the last.
+    #[must_use]
+    pub fn shorter(mut self, most: u32) -> Option<Self> {
+        self.latest = if self.is_empty() { Some(most) } else { self.latest };
+        let counts = self.counts_mut().into_iter().filter_map(|rule| rule.1.as_mut());
+        let longest = counts.rev().find(|count| **count > 0)?;
+        *longest = (*longest).min(most).saturating_sub(1);
+        (!self.is_empty()).then_some(self)
     }
 
     /// The most snapshots of one source that the rules together keep, if a backup is taken every `interval`. Pins and

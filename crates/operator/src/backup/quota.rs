@@ -61,12 +61,20 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
     }
 
     let Predecessors { replaces, previous } = predecessors(ctx, view, inputs);
-    let run = Run {
+    let mut run = Run {
         snapshot: usage::fact(&ctx.cache, view),
         replaces,
         previous,
     };
-    let decision = quota.admit(&namespace, run);
+    let mut decision = quota.admit(&namespace, run.clone());
+    if decision.exceeds_quota() {
+        // Finding the spare backups reads the whole namespace, so it is left to the verdict, which is cached.
+        let spare = verdict::of(ctx, quota.as_ref(), view, &inputs.repository).spare;
+        if !spare.is_empty() {
+            run.replaces.extend(spare);
+            decision = quota.admit(&namespace, run);
+        }
+    }
     let exceeds_quota = decision.exceeds_quota();
     match decision {
         Decision::Admit(_) | Decision::AlreadyExists => Ok(()),

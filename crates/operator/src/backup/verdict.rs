@@ -16,12 +16,13 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use holdfast_core::deletion::breaker;
+use holdfast_core::retention::{Completed, Keep};
 use holdfast_core::units;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::LimitUsage;
-use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, Remedies, Source, Verdict};
+use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, Source, Verdict};
 use holdfast_quota_core::usage::Totals;
-use holdfast_quota_core::{Dimension, Location, Record};
+use holdfast_quota_core::{Dimension, Location, Record, SizeSource};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,6 +41,8 @@ pub struct Explanation {
     pub text: String,
     /// Whether the verdict is [`Verdict::Wait`].
     pub is_wait: bool,
+    /// The [`Source::spare`] backups of the namespace.
+    pub spare: Vec<Location>,
 }
 
 /// The last verdict of a namespace. Its waiting backups share it, because computing one reads all its Snapshots.
@@ -86,10 +89,18 @@ pub fn of(
             .collect(),
         now,
     };
-    let verdict = facts.outlook(&limits, &policies, is_running).verdict();
+    let outlook = facts.outlook(&limits, &policies, is_running);
+    let (verdict, spare) = (outlook.verdict(), outlook.sources.iter().flat_map(Source::spare));
+    let stored = |name| {
+        usage::stored(
+            &ctx.cache,
+            &*ctx.cache.snapshot(&ObjectKey::new(&namespace, name))?,
+        )
+    };
     let explanation = Explanation {
         text: facts.describe(&verdict),
         is_wait: verdict == Verdict::Wait,
+        spare: spare.filter_map(|name| Some(stored(name)?.at)).collect(),
     };
 
     let unfinished = facts.snapshots.iter().filter(|view| is_unfinished(view));
@@ -173,25 +184,26 @@ impl Facts<'_> {
         }
     }
 
-    /// The backups that `purge pvc/NAME` would delete, except the last good one of each PVC.
-    fn purgeable(&self) -> Vec<(String, i64)> {
+    /// The backups that `purge pvc/NAME` would delete, from before the last good one of each PVC.
+    fn purgeable(&self) -> Vec<Backup> {
         let mut views: Vec<_> = self
             .snapshots
             .iter()
             .filter(|view| view.unmanaged().is_some())
             .collect();
         views.sort_by_key(|view| view.started_at());
-        let good = views.iter().filter(|view| view.is_usable() && !view.is_partial());
-        let last_good: BTreeMap<_, _> = good.map(|view| (view.pvc(), view.uid())).collect();
+        let is_good = |it: &SnapshotView| it.is_usable() && !it.is_partial() && it.flaw(self.now).is_none();
+        let good = views.iter().enumerate().filter(|(_, view)| is_good(view));
+        let last_good: BTreeMap<_, _> = good.map(|(index, view)| (view.pvc(), index)).collect();
 
         let mut purgeable = Vec::new();
-        for view in &views {
+        for (index, view) in views.iter().enumerate() {
             if let Some(pvc) = view.pvc()
                 && Selector::Pvc(pvc.to_owned()).deletes(view)
-                && last_good.get(&Some(pvc)).is_some_and(|last| *last != view.uid())
+                && last_good.get(&Some(pvc)).is_some_and(|last| index < *last)
                 && let Some(record) = self.record(view).filter(|record| record.is_unmanaged())
             {
-                purgeable.push((view.name_any(), record.size.bytes.unwrap_or(0)));
+                purgeable.push(backup(view, record, Completed::default()));
             }
         }
         purgeable
@@ -240,34 +252,14 @@ impl Facts<'_> {
     /// Describes the backups of one source as if it were no longer backed up.
     fn source(&self, policy: &SnapshotPolicy, input: &Input, mut history: Vec<&SnapshotView>) -> Source {
         history.sort_by_key(|view| view.started_at());
-        let last_good = history
-            .iter()
-            .rposition(|view| view.is_usable() && !view.is_partial());
-
-        let mut backups = Vec::new();
-        for (index, view) in history.iter().enumerate() {
-            if let Some(mut completed) = input.charged(view)
-                && let Some(record) = self.record(view)
-            {
-                completed.uid = view.name_any();
-                backups.push(Backup {
-                    completed,
-                    bytes: record.size.bytes.unwrap_or(0),
-                    logical_bytes: record
-                        .snapshot
-                        .as_ref()
-                        .and_then(|entry| entry.logical_bytes)
-                        .unwrap_or(0),
-                    is_last_good: last_good == Some(index) || index + 1 == history.len(),
-                });
-            }
-        }
+        let describe = |view| Some(backup(view, self.record(view)?, input.charged(view)?));
 
         let frees_quota = !policy.spec.suspend
             && !self.ctx.settings.deletions_paused
             && policy.spec.default_deletion_policy == DeletionPolicy::Delete;
         Source {
-            backups,
+            policy: policy.name_any(),
+            backups: history.into_iter().filter_map(describe).collect(),
             keep: frees_quota.then(|| input.keep.unwrap_or_default()),
             ..Source::default()
         }
@@ -281,41 +273,36 @@ impl Facts<'_> {
                 Command::new("deletions").namespace(self.namespace)
             );
         };
-        let Remedies {
-            obstacle,
-            limit,
-            keep_daily,
-            can_keep_fewer,
-            purged,
-            snapshots,
-        } = remedies;
+        let (purged, snapshots, pruned) = (&remedies.purged, &remedies.snapshots, &remedies.pruned);
 
-        let (cause, details) = obstacle
-            .map(|obstacle| self.describe_obstacle(obstacle))
-            .unwrap_or_default();
+        let obstacle = remedies.obstacle.map(|obstacle| self.describe_obstacle(obstacle));
+        let (cause, details) = obstacle.unwrap_or_default();
         let mut text = format!("{cause} An administrator can raise the limit");
-        text += &limit.map_or_else(
+        text += &remedies.limit.map_or_else(
             || ".".to_owned(),
             |limit| format!(" to {}.", units::count(limit, "backup")),
         );
 
-        if let Some(days) = keep_daily {
+        if let Some(days) = remedies.keep_daily {
             text += &format!(
                 " Or make `keepDaily: {days}` the only retention rule of each policy, as `protect --keep \
                  daily={days},latest=0` does. That prunes the other backups, and their expiry may need approval."
             );
         }
-        if *can_keep_fewer {
-            text += " Or keep fewer backups with a shorter retention. If a PVC is no longer backed up, you can delete its \
-                     older Snapshots instead.";
+        if let Some((first, last)) = pruned.iter().min().zip(pruned.iter().max()) {
+            let policies: Vec<_> = remedies.retention.iter().map(describe_rules).collect();
+            text += &format!(
+                " Or set a shorter retention, with only the rules of {}. That prunes {}, from {first:.0} to {last:.0}, \
+                 and their expiry may need approval.",
+                policies.join(" and "),
+                units::count(pruned.len(), "backup")
+            );
         }
 
         let removed = purged.len() + snapshots.len();
-        if limit.is_some() && removed > 0 {
-            text += &format!(
-                " Otherwise {} must go, to make room for those that retention will keep.",
-                units::count(removed, "backup")
-            );
+        if removed > 0 {
+            let removed = units::count(removed, "backup");
+            text += &format!(" Otherwise {removed} must go, to make room for the next ones.");
         }
         text += &self.describe_purge(purged);
         text += &self.describe_deletion(snapshots);
@@ -334,7 +321,8 @@ impl Facts<'_> {
                 String::new(),
             ),
             Obstacle::Deletion => (
-                "Deleting older backups may not help, because too much could still count, also in the recycle bin.",
+                "Deleting older backups may not help, because they are not measured yet, or too much could still count, \
+                 also in the recycle bin.",
                 self.describe_pins(),
             ),
             Obstacle::Bin => (
@@ -384,7 +372,8 @@ impl Facts<'_> {
 
         let named = &snapshots[..snapshots.len().min(MAX_NAMES)];
         format!(
-            "{held} To delete the oldest {} that can go, run `kubectl delete kopiasnap {} -n {}`.",
+            "{held} To delete {} from before an accepted loss, or of a PVC that is no longer backed up, run \
+             `kubectl delete kopiasnap {} -n {}`.",
             units::count(named.len(), "Snapshot"),
             named.join(" "),
             self.namespace
@@ -470,6 +459,27 @@ impl Facts<'_> {
             ),
         }
     }
+}
+
+fn backup(view: &SnapshotView, record: &Record, completed: Completed) -> Backup {
+    let logical_bytes = record.snapshot.as_ref().and_then(|entry| entry.logical_bytes);
+    Backup {
+        snapshot_name: view.name_any(),
+        completed,
+        bytes: record.size.bytes.unwrap_or(0),
+        logical_bytes: logical_bytes.unwrap_or(0),
+        is_measured: record.size.source == SizeSource::Measured,
+    }
+}
+
+/// Always has `latest`, for which `protect` would otherwise choose a count.
+fn describe_rules((policy, &(mut keep)): (&String, &Keep)) -> String {
+    let rules = keep.counts_mut().into_iter();
+    let set = rules.filter(|(period, count)| **count > Some(0) || *period == "latest");
+    let set: Vec<_> = set
+        .map(|(period, n)| format!("{period}={}", n.unwrap_or(0)))
+        .collect();
+    format!("`protect --keep {}` for policy {policy}", set.join(","))
 }
 
 fn charges<'a>(records: impl Iterator<Item = &'a Record>) -> Totals {

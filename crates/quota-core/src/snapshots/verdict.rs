@@ -6,30 +6,31 @@
 use super::LimitUsage;
 use crate::Dimension;
 use crate::usage::Totals;
-use holdfast_core::retention::{Completed, Keep, retain};
+use holdfast_core::retention::{Completed, Keep, KeepReason, retain};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest `keepDaily` that a verdict suggests.
 const MAX_KEEP_DAILY: u32 = 31;
-/// Stands for the number of backups of a source whose retention frees no quota.
-const ENDLESS: i64 = 1 << 40;
 
-/// A charged backup that a policy manages.
-#[derive(Debug, Clone)]
+/// A charged backup.
+#[derive(Debug, Clone, Default)]
 pub struct Backup {
-    /// `uid` is the Snapshot's name. It also counts as pinned if its deletion frees nothing.
+    pub snapshot_name: String,
+    /// It also counts as pinned if its deletion frees nothing.
     pub completed: Completed,
     /// The charge. Data that several backups share is charged to the newest of them.
     pub bytes: i64,
     /// The size of its files.
     pub logical_bytes: i64,
-    pub is_last_good: bool,
+    pub is_measured: bool,
 }
 
 /// The backups of one PVC in one repository.
 #[derive(Debug, Clone, Default)]
 pub struct Source {
+    pub policy: String,
     /// Oldest first.
     pub backups: Vec<Backup>,
     /// The policy's rules. `None` if they free no quota, whatever they are.
@@ -48,8 +49,8 @@ pub struct Outlook {
     pub sources: Vec<Source>,
     /// The charges of the backups that no policy manages.
     pub unmanaged: Totals,
-    /// The Snapshot names and bytes of those among them that a verdict may name, oldest first.
-    pub purgeable: Vec<(String, i64)>,
+    /// Those among them that a verdict may name, oldest first.
+    pub purgeable: Vec<Backup>,
     /// The charges of the backups whose deletion is requested or whose prune is due. `sources` omits them.
     pub leaving: Totals,
     /// Whether a backup is running.
@@ -77,11 +78,13 @@ pub struct Remedies {
     pub limit: Option<i64>,
     /// If every policy had only the rule `keepDaily`, the highest value that fits a count limit. `None` at a size limit.
     pub keep_daily: Option<u32>,
-    /// At a size limit, whether a shorter retention or the deletion of older backups can make room.
-    pub can_keep_fewer: bool,
+    /// At a size limit, the longest rules that fit, by policy.
+    pub retention: BTreeMap<String, Keep>,
+    /// When the backups that those rules prune ended.
+    pub pruned: Vec<Timestamp>,
     /// The Snapshots to purge, which no policy manages.
     pub purged: Vec<String>,
-    /// At a count limit, the Snapshots to delete besides those.
+    /// The Snapshots to delete besides those.
     pub snapshots: Vec<String>,
 }
 
@@ -92,7 +95,7 @@ pub enum Obstacle {
     Retention,
     /// A policy never frees quota.
     NoRetention,
-    /// The deleted backups would exceed the allowance of the recycle bin, or too few may be deleted.
+    /// The deleted backups would exceed the allowance of the recycle bin, or too few measured ones may be deleted.
     Deletion,
     /// The recycle bin already exceeds its allowance.
     Bin,
@@ -105,20 +108,16 @@ pub enum Obstacle {
 /// The effect of a remedy.
 #[derive(Clone, Copy, Default)]
 struct Plan {
-    /// The quota that the policies' backups use afterwards.
-    kept: Totals,
+    /// The number of the policies' backups afterwards. `None` if it grows forever.
+    count: Option<i64>,
     deleted: Totals,
     purged: Totals,
 }
 
 impl Plan {
-    fn deleting(self, deleted: Totals) -> Self {
-        let kept = self.kept.minus(deleted);
-        Self {
-            kept,
-            deleted,
-            ..self
-        }
+    fn deleting(mut self, deleted: Totals) -> Self {
+        self.count = self.count.map(|count| count - deleted.count);
+        Self { deleted, ..self }
     }
 
     fn purging(self, purged: Totals) -> Self {
@@ -142,10 +141,8 @@ impl Outlook {
     #[must_use]
     pub fn verdict(&self) -> Verdict {
         let present = self.plan(|source| {
-            let finished = source.charges().count + count(source.unfinished);
-            source
-                .most_backups(self.now)
-                .map_or(finished, |most| most.min(finished))
+            let finished = count(source.backups.len() + source.unfinished);
+            Some(source.most_backups(self.now).unwrap_or(finished).min(finished))
         });
 
         let exceeded = self.exceeded(present, Counted::All);
@@ -172,74 +169,110 @@ impl Outlook {
         }
     }
 
-    /// The plan that deletes every managed backup that may go.
-    fn newest_only(&self, present: Plan) -> Plan {
-        let older = self.sources.iter().flat_map(Source::dispensable);
-        let mut plan = present.deleting(sum(older.map(|backup| Totals::one(backup.bytes))));
+    /// The plan that deletes the `removed` backups, and counts only the bytes that are certain to leave with them.
+    fn removing(&self, present: Plan, removed: &[&Backup]) -> Plan {
+        let size = self.limits.iter().find(|limit| limit.0 == Dimension::Size);
+        let mut binned = size.map_or(0, |(_, usage)| usage.binned);
+        let uids: BTreeSet<_> = removed.iter().map(|backup| &backup.completed.uid).collect();
 
-        // A backup that must stay takes over the charge for the data that it shares with removed ones.
-        let mut limits = self.limits.iter();
-        let size = limits.find(|(dimension, _)| *dimension == Dimension::Size);
-        let binned = size.map_or(0, |(_, usage)| usage.binned);
-        let shared = sum(self.sources.iter().map(Source::most_taken_over)).bytes;
-        let taken_over = shared.min(plan.deleted.bytes.saturating_add(binned));
+        let mut deleted = charges(removed.iter().copied());
+        for source in &self.sources {
+            // A backup that stays can take over the charges of newer ones that are removed, or are in the recycle bin.
+            let mut newer = 0_i64;
+            for backup in source.backups.iter().rev().skip(1) {
+                if uids.contains(&backup.completed.uid) {
+                    newer = newer.saturating_add(backup.bytes);
+                } else {
+                    let shared = (backup.logical_bytes - backup.bytes).clamp(0, newer.saturating_add(binned));
+                    (newer, binned) = ((newer - shared).max(0), binned - (shared - newer).max(0));
+                    deleted.bytes -= shared;
+                }
+            }
+        }
+        present.deleting(deleted)
+    }
 
-        plan.kept.bytes = plan.kept.bytes.saturating_add(taken_over);
-        plan
+    /// The longest rules that fit, and what they prune. The policy with the most to free is shortened first.
+    fn shorter_retention(&self, present: Plan) -> Option<(BTreeMap<String, Keep>, Vec<&Backup>)> {
+        let mut sources: Vec<_> = self.sources.iter().collect();
+        sources.sort_by_cached_key(|source| Reverse(charges(source.dispensable()).bytes));
+        let most = u32::try_from(sources.iter().map(|source| source.backups.len()).max()?).ok()?;
+
+        let (mut policies, mut steps) = (BTreeSet::new(), Vec::new());
+        for source in sources.iter().filter(|source| policies.insert(&source.policy)) {
+            let rules = std::iter::successors(source.keep, |keep| keep.shorter(most));
+            steps.extend(rules.map(|keep| (source.policy.clone(), keep)));
+        }
+        let rules = |count: usize| steps[..count].iter().cloned().collect::<BTreeMap<_, _>>();
+        let pruned = |rules: BTreeMap<String, Keep>| -> Vec<_> {
+            let all = self.sources.iter();
+            all.flat_map(|it| it.split(rules.get(&it.policy), |_| ()).1)
+                .collect()
+        };
+
+        let suffices = |count| self.fits(self.removing(present, &pruned(rules(count))), Counted::All);
+        let count = fewest(steps.len(), suffices)?;
+        Some((rules(count), measured(pruned(rules(count)))?))
     }
 
     fn at_size_limit(&self, present: Plan) -> Remedies {
-        let newest_only = self.newest_only(present);
-        let can_keep_fewer = self.fits(newest_only, Counted::All);
+        let (retention, pruned) = self.shorter_retention(present).unwrap_or_default();
+        let purged = self.enough(self.purgeable.iter().collect(), |backups| {
+            present.purging(charges(backups.iter().copied()))
+        });
+        let mut deletable: Vec<_> = self.sources.iter().map(Source::deletable).collect();
+        deletable.sort_by_cached_key(|backups| Reverse(charges(backups.iter().copied()).bytes));
+        deletable.retain(|_| purged.is_empty());
+        let snapshots = self.enough(deletable.concat(), |backups| self.removing(present, backups));
 
-        let suffices = |count| self.fits(present.purging(self.purged_charges(count)), Counted::All);
-        let purged = self.purged_names(fewest(self.purgeable.len(), suffices).unwrap_or(0));
-
+        let older: Vec<_> = self.sources.iter().flat_map(Source::dispensable).collect();
+        let newest_only = self.removing(present, &older);
         let fits_without_bin = |plan| self.fits(plan, Counted::WithoutBin);
         let obstacle = if fits_without_bin(present) && fits_without_bin(newest_only) {
             Some(Obstacle::Bin)
         } else if self.is_shared(present) {
             Some(Obstacle::Shared)
-        } else if can_keep_fewer || !purged.is_empty() {
+        } else if pruned.len() + purged.len() + snapshots.len() > 0 {
             None
-        } else if self.fits(newest_only.purging(self.unmanaged), Counted::All) {
+        } else if self.unmanaged.count > 0 && self.fits(newest_only.purging(self.unmanaged), Counted::All) {
             Some(Obstacle::Unmanaged)
         } else {
             Some(Obstacle::Deletion)
         };
         Remedies {
             obstacle,
-            can_keep_fewer,
+            retention,
+            pruned: pruned.iter().map(|backup| backup.completed.ended_at).collect(),
             purged,
+            snapshots,
             ..Remedies::default()
         }
     }
 
+    /// The names of the first `backups` whose `removal` makes room at a size limit, if they are measured.
+    fn enough(&self, mut backups: Vec<&Backup>, removal: impl Fn(&[&Backup]) -> Plan) -> Vec<String> {
+        let suffices = |count: usize| self.fits(removal(&backups[..count]), Counted::All);
+        backups.truncate(fewest(backups.len(), suffices).unwrap_or(0));
+        names(measured(backups).unwrap_or_default())
+    }
+
     fn at_count_limit(&self) -> Remedies {
-        let lasting = self.plan(|source| source.most_backups(self.now).unwrap_or(ENDLESS));
-        let is_endless = lasting.kept.count >= ENDLESS;
-        let needed = self
-            .exceeded(lasting, Counted::All)
-            .into_iter()
-            .map(|(_, needed)| needed);
+        let lasting = self.plan(|source| source.most_backups(self.now));
+        let exceeded = self.exceeded(lasting, Counted::All).into_iter();
         let mut remedies = Remedies {
-            limit: if is_endless { None } else { needed.max() },
+            limit: lasting.count.and(exceeded.map(|(_, needed)| needed).max()),
             ..Remedies::default()
         };
 
-        // New backups would take the place of those of a source that is still backed up.
-        let former = self.sources.iter().filter(|source| source.interval.is_none());
-        let mut candidates: Vec<_> = former
-            .flat_map(Source::dispensable)
-            .map(|backup| &backup.completed)
-            .collect();
-        candidates.sort_by_key(|backup| backup.ended_at);
+        let mut candidates: Vec<_> = self.sources.iter().flat_map(Source::deletable).collect();
+        candidates.sort_by_key(|backup| (!backup.completed.kept_for.is_empty(), backup.completed.ended_at));
 
         let total = self.purgeable.len() + candidates.len();
+        let purged = |removed| self.purgeable.iter().take(removed);
         let deleted = |removed: usize| &candidates[..removed.saturating_sub(self.purgeable.len())];
         let removing = |removed| {
             let deleted = sum(deleted(removed).iter().map(|_| Totals::one(0)));
-            lasting.deleting(deleted).purging(self.purged_charges(removed))
+            lasting.deleting(deleted).purging(charges(purged(removed)))
         };
 
         // Further deletions only add to the bin, so the bin is checked for the fewest that suffice without it.
@@ -247,12 +280,12 @@ impl Outlook {
             match fewest(total, |removed| self.fits(removing(removed), Counted::WithoutBin)) {
                 Some(0) => Obstacle::Bin,
                 Some(removed) if self.fits(removing(removed), Counted::All) => {
-                    remedies.purged = self.purged_names(removed);
-                    remedies.snapshots = deleted(removed).iter().map(|backup| backup.uid.clone()).collect();
+                    remedies.purged = names(purged(removed));
+                    remedies.snapshots = names(deleted(removed).iter().copied());
                     return remedies;
                 }
                 Some(_) => Obstacle::Deletion,
-                None if is_endless => Obstacle::NoRetention,
+                None if lasting.count.is_none() => Obstacle::NoRetention,
                 None if self.fits(removing(total).purging(self.unmanaged), Counted::WithoutBin) => {
                     Obstacle::Unmanaged
                 }
@@ -267,28 +300,10 @@ impl Outlook {
         remedies
     }
 
-    /// The charges of the `count` oldest purgeable backups.
-    fn purged_charges(&self, count: usize) -> Totals {
-        let oldest = self.purgeable.iter().take(count);
-        sum(oldest.map(|(_, bytes)| Totals::one(*bytes)))
-    }
-
-    fn purged_names(&self, count: usize) -> Vec<String> {
-        let oldest = self.purgeable.iter().take(count);
-        oldest.map(|(name, _)| name.clone()).collect()
-    }
-
     /// The plan that removes nothing, and has room for this number of each source's backups.
-    fn plan(&self, backups: impl Fn(&Source) -> i64) -> Plan {
-        let kept = Totals {
-            // A size limit must not be reached, while a count limit may be.
-            bytes: sum(self.sources.iter().map(Source::charges))
-                .bytes
-                .saturating_add(1),
-            count: self.sources.iter().map(backups).sum(),
-        };
+    fn plan(&self, backups: impl Fn(&Source) -> Option<i64>) -> Plan {
         Plan {
-            kept,
+            count: self.sources.iter().map(backups).sum(),
             ..Plan::default()
         }
     }
@@ -299,15 +314,11 @@ impl Outlook {
             daily: Some(days),
             ..Keep::default()
         };
-        let mut plan = Plan::default();
-        for source in &self.sources {
-            let shortened = Source {
-                keep: source.keep.and(Some(keep)),
-                ..source.clone()
-            }
-            .pruned();
-            plan.kept.count += shortened.most_backups(self.now).unwrap_or(ENDLESS);
-            plan.deleted.count += source.charges().count - shortened.charges().count;
+        let mut plan = self.plan(|_| Some(0));
+        for mut source in self.sources.iter().cloned() {
+            source.keep = source.keep.and(Some(keep));
+            plan.count = [plan.count, source.most_backups(self.now)].into_iter().sum();
+            plan.deleted.count += count(source.split(source.keep.as_ref(), |_| ()).1.len());
         }
         plan
     }
@@ -323,9 +334,8 @@ impl Outlook {
 
     /// The lowest value that would suffice for each limit that is too low for the plan.
     fn exceeded(&self, plan: Plan, counted: Counted) -> Vec<(Dimension, i64)> {
-        let replaced = sum(self.sources.iter().map(Source::charges))
-            .plus(self.leaving)
-            .plus(plan.purged);
+        let managed = charges(self.sources.iter().flat_map(|source| &source.backups));
+        let replaced = managed.plus(self.leaving).plus(plan.purged);
         let binned = if self.has_bin {
             plan.deleted.plus(self.leaving)
         } else {
@@ -334,7 +344,11 @@ impl Outlook {
 
         let mut exceeded = Vec::new();
         for &(dimension, usage) in &self.limits {
-            let alone = plan.kept.get(dimension);
+            // A size limit must not be reached, while a count limit may be.
+            let alone = match dimension {
+                Dimension::Size => managed.minus(plan.deleted).bytes.saturating_add(1),
+                Dimension::Count => plan.count.unwrap_or(i64::MAX),
+            };
             let regular =
                 alone.saturating_add(usage.used - usage.binned - usage.safety - replaced.get(dimension));
             let needed = match counted {
@@ -366,27 +380,31 @@ fn count(number: usize) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-impl Backup {
-    fn is_dispensable(&self) -> bool {
-        self.completed.kept_for.is_empty() && !self.is_last_good
-    }
+fn charges<'a>(backups: impl IntoIterator<Item = &'a Backup>) -> Totals {
+    sum(backups.into_iter().map(|backup| Totals::one(backup.bytes)))
+}
+
+fn names<'a>(backups: impl IntoIterator<Item = &'a Backup>) -> Vec<String> {
+    backups.into_iter().map(|it| it.snapshot_name.clone()).collect()
+}
+
+fn measured(backups: Vec<&Backup>) -> Option<Vec<&Backup>> {
+    backups.iter().all(|backup| backup.is_measured).then_some(backups)
 }
 
 impl Source {
     /// The most backups that the source will have from `now` on, if all further ones are scheduled. `None` if their number
-    /// grows forever.
+    /// grows forever. Omits those that its rules prune, and the [spare](Self::spare) ones.
     #[must_use]
     pub fn most_backups(&self, now: Timestamp) -> Option<i64> {
-        let present = count(self.backups.len());
+        let (kept, _) = self.split(self.keep.as_ref(), |backup| backup.doubtful = false);
+        let present = count(kept.len());
         let Some(interval) = self.interval else {
             return Some(present);
         };
         let keep = self.keep?;
 
-        let unpinned = self
-            .backups
-            .iter()
-            .filter(|backup| backup.completed.kept_for.is_empty());
+        let unpinned = kept.iter().filter(|backup| backup.completed.kept_for.is_empty());
         let mut times: Vec<_> = unpinned.map(|backup| backup.completed.ended_at).collect();
         let pinned = present - count(times.len());
         times.extend(std::iter::repeat_n(now, self.unfinished));
@@ -405,33 +423,41 @@ impl Source {
         Some(present.max(pinned + scheduled.max(with_manual)))
     }
 
-    /// The source without the backups that its rules do not keep.
+    /// The Snapshots that the rules keep only because others are doubtful. Admission leaves them out of the usage.
     #[must_use]
-    pub fn pruned(mut self) -> Self {
-        let completed: Vec<_> = self
-            .backups
-            .iter()
-            .map(|backup| backup.completed.clone())
-            .collect();
-        let kept = retain(&completed, self.keep.as_ref()).why;
-        self.backups
-            .retain(|backup| kept.contains_key(&backup.completed.uid));
-        self
+    pub fn spare(&self) -> BTreeSet<String> {
+        let pruned = |change| names(self.split(self.keep.as_ref(), change).1).into_iter();
+        &pruned(|it| it.doubtful = false).collect::<BTreeSet<_>>() - &pruned(|_| ()).collect()
     }
 
-    fn charges(&self) -> Totals {
-        sum(self.backups.iter().map(|backup| Totals::one(backup.bytes)))
+    /// The backups that `keep` keeps and prunes, oldest first, once `change` is applied to each.
+    fn split(&self, keep: Option<&Keep>, change: fn(&mut Completed)) -> (Vec<&Backup>, Vec<&Backup>) {
+        let mut all: Vec<_> = self.backups.iter().map(|it| it.completed.clone()).collect();
+        all.iter_mut().for_each(change);
+        let (kept, backups) = (retain(&all, keep).why, self.backups.iter());
+        backups.partition(|backup| kept.contains_key(&backup.completed.uid))
     }
 
-    /// The most that the charges of the backups which must stay can grow if newer ones are removed.
-    fn most_taken_over(&self) -> Totals {
-        let older = self.backups.iter().rev().skip(1);
-        let staying = older.filter(|backup| !backup.is_dispensable());
-        sum(staying.map(|backup| Totals::one((backup.logical_bytes - backup.bytes).max(0))))
+    /// All but the newest and the last good backup, the pinned ones, and those of a loss that is not accepted.
+    fn dispensable(&self) -> Vec<&Backup> {
+        let newest = Keep {
+            latest: Some(1),
+            ..Keep::default()
+        };
+        self.split(Some(&newest), end_accepted).1
     }
 
-    /// The backups whose deletion a verdict may offer.
-    fn dispensable(&self) -> impl Iterator<Item = &Backup> {
-        self.backups.iter().filter(|backup| backup.is_dispensable())
+    /// The backups that a verdict may name. New backups would take the place of those that the rules keep.
+    fn deletable(&self) -> Vec<&Backup> {
+        match self.interval {
+            Some(_) => self.split(self.keep.as_ref(), end_accepted).1,
+            None => self.dispensable(),
+        }
     }
+}
+
+/// Ends the exemption for a loss that is accepted.
+fn end_accepted(backup: &mut Completed) {
+    backup.kept_for.remove(&KeepReason::AcceptedLoss);
+    backup.kept_for.remove(&KeepReason::ExpectedLoss);
 }

@@ -343,12 +343,14 @@ impl World {
         let describe = |(source, (keep, is_active)): (usize, &(Keep, bool))| {
             let live = self.live(source);
             let backups = live.iter().map(|completed| Backup {
+                snapshot_name: completed.uid.clone(),
                 completed: completed.clone(),
                 bytes: 1,
                 logical_bytes: 1,
-                is_last_good: Some(completed) == live.last(),
+                is_measured: true,
             });
             Source {
+                policy: source.to_string(),
                 backups: backups.collect(),
                 keep: Some(*keep),
                 interval: is_active.then_some(SignedDuration::from_secs(DAY)),
@@ -360,6 +362,11 @@ impl World {
         managed.retain(|(source, _)| self.unmanaged != Some(*source));
         let unmanaged = self.unmanaged.map_or(0, |source| self.live(source).len()) as i64;
         let purgeable = self.unmanaged.iter().flat_map(|source| self.dispensable(*source));
+        let purgeable = purgeable.map(|snapshot_name| Backup {
+            snapshot_name,
+            bytes: 1,
+            ..Backup::default()
+        });
 
         let outlook = Outlook {
             limits: self.limits().usage(),
@@ -368,7 +375,7 @@ impl World {
                 bytes: unmanaged,
                 count: unmanaged,
             },
-            purgeable: purgeable.map(|name| (name, 1)).collect(),
+            purgeable: purgeable.collect(),
             has_bin: true,
             now: t(self.now),
             ..Outlook::default()
