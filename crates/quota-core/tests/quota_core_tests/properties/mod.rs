@@ -7,6 +7,7 @@
 
 mod actions;
 mod simulation;
+mod size_verdict;
 mod steps;
 mod verdict;
 
