@@ -221,7 +221,7 @@ async fn policy_and_its_test_follow_the_workload_after_a_confirmation() {
 
     redeploy(&env, &["articles"]).await;
     env.ok("protect deployment/wiki --yes").await;
-    assert_eq!(sources(&env), ["pages", "articles"]);
+    assert_eq!(sources(&env), ["articles"]);
     assert_eq!(env.names("snapshotpolicies"), ["wiki"]);
     assert_eq!(
         env.get("snapshotpolicies/wiki")["spec"]["retention"],

@@ -170,8 +170,8 @@ async fn backups_of_a_deleted_schedule_are_being_listed_and_hold_no_expiry() {
     env.delete("snapshotschedules/wiki");
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert!(env.names("snapshots").is_empty());
-    env.ok("doctor").await;
     env.ok("status").await.assert_has("Being listed");
+    env.ok("doctor").await;
     env.advance("2m").await;
     assert!(!env.ok("status").await.text.contains("Being listed"));
 }
@@ -200,7 +200,8 @@ async fn backups_that_are_being_listed_again_have_no_count_or_date_and_raise_no_
         if deletes_policy {
             env.delete("snapshotpolicies/wiki");
         }
-        for _ in 0..4 {
+        // `doctor` waits for two minutes, so it runs last.
+        for last in ["status", "status", "status", "doctor -o wide"] {
             tokio::time::sleep(Duration::from_secs(15)).await;
             let repository = env.get("clusterrepositories/nas")["status"]["conditions"].to_string();
             assert!(
@@ -208,8 +209,13 @@ async fn backups_that_are_being_listed_again_have_no_count_or_date_and_raise_no_
                 "{repository}"
             );
 
-            for line in ["status", "snapshots", "doctor -o wide"] {
-                let output = env.ok(line).await;
+            for line in ["status", "snapshots", last] {
+                let output = env.run(line).await;
+                assert_eq!(
+                    output.code,
+                    if line.starts_with("doctor") { 5 } else { 0 },
+                    "{output}"
+                );
                 output.assert_has("were kept");
                 for claim in [
                     "No matching backups",

@@ -69,7 +69,7 @@ fn assert_policy(env: &TestEnv, name: &str, pvc: &str, method: &str, hook: &Valu
 }
 
 #[tokio::test(start_paused = true)]
-async fn move_is_an_error_until_the_policy_follows() {
+async fn move_is_an_error_until_the_policy_follows_and_the_old_pvc_is_given_up() {
     for pvcs in [&["data"][..], &["data", "media"]] {
         let env = protected(pvcs).await;
         move_first_volume(&env).await;
@@ -81,23 +81,12 @@ async fn move_is_an_error_until_the_policy_follows() {
 
         follow_doctor(&env, "").await;
         env.advance("20m").await;
+        assert_eq!(env.findings("").await[0], "Error PvcRecreated");
+        env.ok("accept pvc/data").await;
         env.ok("doctor").await;
         assert_eq!(env.names("snapshotpolicies"), ["main"]);
         assert!(has_snapshot_with(&env, "live") && has_snapshot_with(&env, "v1"));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn first_remedy_for_the_old_pvc_only_inspects() {
-    let env = protected(&["data"]).await;
-    move_first_volume(&env).await;
-    follow_doctor(&env, "").await;
-    env.advance("20m").await;
-
-    let report = env.ok("doctor").await;
-    let (_, remedy) = report.text.split_once("BackupsStopped").unwrap();
-    let (_, commands) = remedy.split_once("$ ").unwrap();
-    assert!(commands.starts_with("kubectl describe "), "{report}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -183,6 +172,7 @@ async fn further_pvc_is_a_warning_even_after_a_move() {
     move_first_volume(&env).await;
     env.ok("protect deployment/wiki --yes").await;
     assert_eq!(env.names("snapshotpolicies"), ["main"]);
+    env.ok("accept pvc/data").await;
 
     env.delete("deployments/wiki");
     env.add_application("shop", "wiki", &["moved", "cache"]).await;

@@ -314,10 +314,8 @@ async fn pvc_with_other_data_is_not_offered_as_the_target() {
     .await;
     delete_pvc(&env, "cache").await;
     let report = env.run("doctor").await;
-    assert!(
-        !report.assert_has("restore --all").text.contains("--to"),
-        "{report}"
-    );
+    assert!(steps(&report)[0].contains("restore --all"), "{report}");
+    assert!(!steps(&report).concat().contains("--to"), "{report}");
 
     // Another instance of the same application has always had its own PVC.
     let env = protected(&["data"]).await;

@@ -92,8 +92,10 @@ async fn safety_backup_of_a_pvc_without_a_policy_expires_after_a_week_unless_it_
         env.advance("25h").await;
         assert_eq!(has_snapshot_with(&env, "posts"), is_pinned);
 
-        for _ in 0..5 {
-            env.advance("8d").await;
+        // A jump of the clock pauses the recycle bin for a day.
+        env.advance("8d").await;
+        for _ in 0..30 {
+            env.advance("1h").await;
         }
         let mut is_stored = false;
         env.edit_backups(|backup| is_stored |= backup.files.contains_key("posts"));
