@@ -65,8 +65,10 @@ pub struct PvcHealth {
     pub pvc: String,
     /// Name of the Repository or ClusterRepository.
     pub repository: String,
-    /// Newest backup that has the PVC's data. Neither a safety backup nor one that was taken after an open loss.
+    /// Newest good backup that has the PVC's data. Neither a safety backup nor one that was taken after an open loss.
     pub last_good_backup: Option<GoodBackup>,
+    /// Newest backup that has the PVC's data, if it is doubtful and the week before it has no good one.
+    pub doubtful_backup: Option<GoodBackup>,
     /// The PVC does not exist, and a user has accepted that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retired: bool,
@@ -406,21 +408,29 @@ impl PvcHealth {
         causes.any(|cause| cause == Reason::PvcTerminating.as_str())
     }
 
+    /// The backup that gives the PVC its data back.
+    #[must_use]
+    pub fn best_backup(&self) -> Option<&GoodBackup> {
+        self.doubtful_backup.as_ref().or(self.last_good_backup.as_ref())
+    }
+
     /// Converts the result of [`health::evaluate`].
     #[must_use]
     pub fn new(namespace: &str, pvc: &str, repository: &str, health: &Health) -> Self {
         let problems = health.problems.iter().map(|problem| Problem::new(pvc, problem));
         let clocks = health.clocks.iter().take(crate::protection::SCHEDULES_LIMIT);
+        let convert = |backup: &health::Backup| GoodBackup {
+            snapshot: backup.name.clone(),
+            start_time: backup.started_at,
+            data_time: backup.data_time,
+            size_bytes: backup.bytes.and_then(|bytes| bytes.try_into().ok()),
+        };
         Self {
             namespace: namespace.to_owned(),
             pvc: pvc.to_owned(),
             repository: repository.to_owned(),
-            last_good_backup: health.last_good.as_ref().map(|backup| GoodBackup {
-                snapshot: backup.name.clone(),
-                start_time: backup.started_at,
-                data_time: backup.data_time,
-                size_bytes: backup.bytes.and_then(|bytes| bytes.try_into().ok()),
-            }),
+            last_good_backup: health.last_good.as_ref().map(convert),
+            doubtful_backup: health.doubtful.as_ref().map(convert),
             retired: health.is_retired,
             stopped_since: None,
             overdue_clocks: clocks

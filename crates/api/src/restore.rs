@@ -495,7 +495,7 @@ pub struct ResolvedRestore {
     /// Time of an earlier backup whose data this one lacks, because the PVC was re-created or emptied in between.
     /// Unset if the Restore names its backup.
     pub earlier_data_time: Option<Timestamp>,
-    /// Names a newer backup that the Restore has passed over, or a backup of another namespace if none was selected.
+    /// Names a newer or a good backup that the Restore has passed over, or a backup of another namespace if none was selected.
     pub passed_over: Option<String>,
     /// Time the backup was selected.
     #[serde(default)]
@@ -513,8 +513,8 @@ impl ResolvedRestore {
     #[must_use]
     pub fn inconsistency(&self) -> Option<String> {
         Some(format!(
-            "The backup may be inconsistent, because the database file {} changed during the backup or its log was \
-             excluded. Check the restored database before you rely on it.",
+            "The backup may be inconsistent, because {} was in use during the backup or the backup lacks a \
+             database's log. Check the restored database before you rely on it.",
             self.changed_database.as_ref()?
         ))
     }

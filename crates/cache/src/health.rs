@@ -11,14 +11,12 @@ use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups, Unfinish
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{names, provenance};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
-use jiff::{SignedDuration, Timestamp};
+use holdfast_core::history::{Flaw, is_future};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// How far an acceptance may be ahead of the clock and the newest backup. A later one would hide future losses.
-const MAX_SKEW: SignedDuration = SignedDuration::from_mins(10);
 
 /// What a PVC's metadata says about its data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,6 +125,10 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
     let mut backups: Vec<_> = relevant
         .filter_map(|view| Some((history::backup(view, now)?, view)))
         .collect();
+    let accepts = pvc.is_some_and(|pvc| pvc.accepts_inconsistency);
+    for (backup, _) in &mut backups {
+        backup.flaw.take_if(|flaw| !flaw.counts(accepts));
+    }
     backups.sort_by_key(|(backup, _)| backup.started_at);
     // The newest local backup, or else the newest foreign one.
     let newest_local = backups.iter().rfind(|(backup, _)| backup.is_local());
@@ -154,20 +156,16 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
             restore: Some(record.restore),
             ..Evidence::since(record.time)
         }),
-        changed_database: newest.and_then(|(_, view)| changed_database(pvc?, view)),
+        changed_database: newest
+            .filter(|(backup, _)| backup.flaw == Some(Flaw::Inconsistent))
+            .map(|(backup, view)| Evidence {
+                file: view.changed_database().cloned(),
+                ..Evidence::since(backup.started_at)
+            }),
         backups: backups.into_iter().map(|(backup, _)| backup).collect(),
         sizes: crate::retention::discovered_sizes(snapshots),
         ..Facts::default()
     }
-}
-
-/// The evidence that a database changed during this backup of the PVC, unless a user has accepted that.
-fn changed_database(pvc: &PvcState, view: &SnapshotView) -> Option<Evidence> {
-    let file = view.status.as_ref()?.stats.as_ref()?.changed_database.clone()?;
-    (!pvc.accepts_inconsistency).then(|| Evidence {
-        file: Some(file),
-        ..Evidence::since(view.started_at())
-    })
 }
 
 /// The evidence that the Snapshot's deletion is held, if it is.
@@ -204,7 +202,7 @@ pub fn newest_and_accepting(snapshots: impl Iterator<Item = Arc<SnapshotView>>) 
     kept
 }
 
-/// The latest acceptance on a PVC and its Snapshots.
+/// The latest acceptance on a PVC and its Snapshots, except one from the future, which would hide later losses.
 #[must_use]
 pub fn acceptance(
     pvc: Option<&PvcState>,
@@ -220,7 +218,7 @@ pub fn acceptance(
         .iter()
         .filter_map(|view| accepted_before(&view.metadata))
         .chain(pvc.and_then(|pvc| pvc.accepted_before))
-        .filter(|time| time.duration_since(latest) < MAX_SKEW)
+        .filter(|time| !is_future(*time, latest))
         .max()
 }
 

@@ -157,35 +157,31 @@ impl SnapshotView {
     pub fn corrected_time(&self, now: Timestamp) -> Option<Timestamp> {
         let status = self.status.as_ref()?;
         let timing = status.timing.as_ref()?;
-        let seen_at = if status.discovered.is_some() {
-            self.creation_timestamp().map(|time| time.0)
-        } else {
+        let ready = conditions::get(&status.conditions, conditions::READY).filter(|it| it.status == "True");
+        let recorded = ready.map(|ready| ready.last_transition_time.0);
+        let seen_at = match (&status.discovered, self.creation_timestamp()) {
+            (Some(_), created) => created.map_or(now, |time| time.0),
             // The operator limits the end to its own clock when it records a result or a deletion.
-            let ready =
-                conditions::get(&status.conditions, conditions::READY).filter(|it| it.status == "True");
-            ready
-                .map(|it| it.last_transition_time.0)
-                .into_iter()
-                .chain(timing.end_time)
-                .min()
+            _ => recorded.into_iter().chain(timing.end_time).min().unwrap_or(now),
         };
-
-        let seen_at = seen_at.unwrap_or(now);
-        let requested_at = || self.provenance().and_then(|record| record.requested_at);
-        is_future(timing.start_time?, seen_at)
-            .then(|| requested_at().map_or(seen_at, |time| time.min(seen_at)))
+        let requested_at = || self.provenance()?.requested_at;
+        is_future(timing.start_time?, seen_at).then(|| seen_at.min(requested_at().unwrap_or(seen_at)))
     }
 
     /// The backup's flaw, regardless of the labels of its PVC. A safety backup has none.
     #[must_use]
     pub fn flaw(&self, now: Timestamp) -> Option<Flaw> {
         let status = self.status.as_ref().filter(|_| !self.is_safety_backup())?;
-        let has_changed = status.stats.iter().any(|stats| stats.changed_database.is_some());
+        let (misdated, changed) = (self.corrected_time(now), self.changed_database());
         Flaw::of(
-            self.corrected_time(now).is_some(),
-            has_changed,
+            misdated.is_some(),
+            changed.is_some(),
             status.provenance.as_deref(),
         )
+    }
+
+    pub(crate) fn changed_database(&self) -> Option<&String> {
+        self.status.as_ref()?.stats.as_ref()?.changed_database.as_ref()
     }
 
     /// Whether the backup is not good. `accepts_inconsistency` is that of its [`PvcState`].

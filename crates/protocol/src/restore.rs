@@ -39,13 +39,15 @@ pub struct SnapshotQuery {
     pub offset: u32,
     /// Considers only snapshots whose data is from this time or earlier.
     pub as_of: Option<Timestamp>,
+    /// The time by the requester's clock. Only its ID selects a snapshot that is dated in the future.
+    pub now: Option<Timestamp>,
     /// Where to look for other identities with this path if the identity has no snapshots. Absent disables
     /// the search.
     pub others: Option<IdentityScope>,
     /// IDs, shortened by [`crate::work::short_id`], of snapshots in the recycle bin. These are not selected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub binned: Vec<String>,
-    /// Shortened IDs of snapshots whose backup failed after storing them. These are not selected either.
+    /// Shortened IDs of snapshots that are misdated, or whose backup failed after storing them. These are not selected either.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failed: Vec<String>,
     /// The paths whose owners the result has, or `/` for the whole snapshot. If empty, only the tag is read.

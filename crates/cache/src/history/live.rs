@@ -1,5 +1,6 @@
 //! Builds a PVC's [`PvcHistory`] from its Snapshots and DeletedSnapshots (`docs/design/history.md#terms`).
 
+use crate::health::PvcState;
 use crate::keys::{self, RepositoryKey};
 use crate::views::{RepositoryView, SnapshotView};
 use holdfast_api::conditions::{self, HasConditions as _};
@@ -113,6 +114,10 @@ impl LiveObjects {
             .filter_map(|view| self.entry(view, now))
             .collect();
         entries.extend(deleted.iter().filter_map(|deleted| deleted_entry(deleted, now)));
+        let accepts = existing.is_some_and(|pvc| PvcState::of(pvc).accepts_inconsistency);
+        for entry in &mut entries {
+            entry.backup.flaw.take_if(|flaw| !flaw.counts(accepts));
+        }
         entries.sort_by(|a, b| (a.started_at(), &a.backup.id).cmp(&(b.started_at(), &b.backup.id)));
 
         let mut snapshots = snapshots.to_vec();

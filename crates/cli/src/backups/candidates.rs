@@ -3,7 +3,7 @@
 
 use holdfast_core::command::Command;
 use holdfast_core::history::choice::{Doubt, DoubtKind, Run};
-use holdfast_core::history::{Entry, LossKind, Origin, PvcHistory, State};
+use holdfast_core::history::{Entry, Origin, PvcHistory, State};
 use holdfast_core::units;
 use jiff::Timestamp;
 
@@ -44,11 +44,9 @@ pub fn explain(doubt: &Doubt, namespace: &str) -> String {
         (_, State::Unreachable(remedy)) => {
             format!("The newer {backup} is unreachable. {}", printable(remedy))
         }
-        (DoubtKind::Loss(LossKind::Recreated | LossKind::Uncertain), _) => {
-            format!("PVC {pvc} was re-created, so its newer backups may lack the earlier data.")
-        }
-        (DoubtKind::Loss(LossKind::Shrunk), _) => {
-            format!("The newer backups of PVC {pvc} are much smaller, so they may lack earlier data.")
+        (DoubtKind::Loss(_) | DoubtKind::Inconsistent, _) => doubt.kind.describe(pvc).unwrap_or_default(),
+        (DoubtKind::Misdated, _) => {
+            format!("The newer {backup} is dated in the future, as by a wrong clock.")
         }
         (DoubtKind::Deleted, _) => format!(
             "The latest matching backup, {backup}, is intact, but its Snapshot was deleted. To keep it, run `{}`.",
@@ -136,6 +134,8 @@ impl Question<'_> {
         match doubt.kind {
             DoubtKind::Loss(_) if self.is_lost() => (EARLIER_DATA, "the data before the last loss"),
             DoubtKind::Loss(_) => (EARLIER_DATA, NEWER_DATA),
+            DoubtKind::Inconsistent => ("the last good backup", newer_label(self.at)),
+            DoubtKind::Misdated => ("the misdated backup", OLDER_BACKUP),
             DoubtKind::Deleted | DoubtKind::Unreachable => (newer_label(self.at), OLDER_BACKUP),
             DoubtKind::OtherCluster => ("the other cluster's backup", "the default"),
             DoubtKind::OtherIdentity | DoubtKind::OtherFiles => ("the other policy's backup", "the default"),

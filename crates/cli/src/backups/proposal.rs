@@ -79,6 +79,7 @@ impl Proposal {
     /// Names the newer backups that the choice leaves out for certain, and another policy or cluster that took it.
     fn add_notes(&mut self, policy: Option<&str>) {
         for entry in self.choice.run.values() {
+            self.notes.extend(self.choice.good_note(&entry.pvc));
             if let Some(newer) = self.choice.given_up.iter().find(|newer| newer.pvc == entry.pvc) {
                 let newer = newer.argument();
                 self.notes.push(format!(

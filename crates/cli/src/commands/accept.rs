@@ -301,8 +301,8 @@ impl Observed {
             let is_missing = health.problem(Reason::PvcMissing).is_some();
             match self.pvc {
                 Some(_) => !is_missing,
-                None if is_missing => health.last_good_backup.is_some() && self.backups().next().is_some(),
-                None => health.retired || health.last_good_backup.is_none(),
+                None if is_missing => health.best_backup().is_some() && self.backups().next().is_some(),
+                None => health.retired || health.best_backup().is_none(),
             }
         })
     }
@@ -440,10 +440,7 @@ async fn accept_loss(
     value: Timestamp,
 ) -> Result<String> {
     let patch = MergePatch::annotation(names::LOSS_ACCEPTED, value);
-    let backups = observed
-        .health
-        .iter()
-        .filter_map(|health| health.last_good_backup.as_ref());
+    let backups = observed.health.iter().filter_map(|health| health.best_backup());
     let what = if let Some(pvc) = &observed.pvc {
         let patch = patch.if_uid(&pvc.uid().unwrap_or_default());
         objects::patch::<PersistentVolumeClaim>(connection, name, &patch, RequestMode::Persist).await?;
@@ -489,10 +486,7 @@ async fn describe_remains(connection: &Connection, before: &Observed) -> Result<
     }
 
     // Retention exempts the last backup before an accepted loss.
-    let exempt = before
-        .health
-        .iter()
-        .filter_map(|health| health.last_good_backup.as_ref());
+    let exempt = before.health.iter().filter_map(|health| health.best_backup());
     if let Some(last) = exempt.max_by_key(|backup| backup.start_time)
         && now.backups().any(|backup| {
             backup.name_any() == last.snapshot

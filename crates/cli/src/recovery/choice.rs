@@ -156,6 +156,7 @@ fn of_application<'a>(
 
         let newer = common.of_partial_runs.iter().filter(|newer| newer.pvc == *pvc);
         let mut notes: Vec<_> = newer.map(explain_partial_run).collect();
+        notes.extend(common.good_note(pvc));
         if common.is_mixed && concern.is_none() {
             notes
                 .push("No recorded run covers all PVCs of the policy, so their times can differ.".to_owned());

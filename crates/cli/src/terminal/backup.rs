@@ -6,12 +6,10 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use holdfast_api::shared::{LocalRef, PolicyRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
-use holdfast_cache::health::PvcState;
 use holdfast_core::command::Command;
 use holdfast_core::health::inconsistency_warning;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
@@ -154,19 +152,18 @@ pub async fn wait_for_run(
     }
 
     for snapshot in &finished {
-        warn_if_database_changed(connection, snapshot).await;
+        warn_if_database_changed(snapshot);
     }
     Ok(finished)
 }
 
 /// Prints the warning that `doctor` has after this backup, unless a user has accepted it.
-async fn warn_if_database_changed(connection: &Connection, snapshot: &Snapshot) {
+fn warn_if_database_changed(snapshot: &Snapshot) {
     let Some((pvc, file)) = snapshots::pvc(snapshot).zip(snapshots::changed_database(snapshot)) else {
         return;
     };
-    let connection = &connection.in_namespace(&snapshot.namespace().unwrap_or_default());
-    let claim = objects::get::<PersistentVolumeClaim>(connection, pvc).await;
-    if claim.is_ok_and(|claim| PvcState::of(&claim).accepts_inconsistency) {
+    let record = snapshots::view_of(snapshot).ok().and_then(|it| it.provenance());
+    if record.is_some_and(|record| record.inconsistency_accepted_on.is_some()) {
         return;
     }
 
@@ -176,7 +173,7 @@ async fn warn_if_database_changed(connection: &Connection, snapshot: &Snapshot) 
     transcript::warn(&format!(
         "{} If you do not need this database:\n    {}",
         inconsistency_warning(pvc, &printable(file)),
-        accept.namespace(&connection.namespace)
+        accept.namespace(&snapshot.namespace().unwrap_or_default())
     ));
 }
 

@@ -1,6 +1,8 @@
 //! Tests the warning about a database that changed during a backup. In the fake cluster, that happens to a file whose name
 //! ends in `.busy`.
 
+mod doubtful;
+
 use serde_json::json;
 
 use super::TestEnv;
@@ -50,8 +52,9 @@ async fn protect_warns_after_its_first_backup_and_the_warning_hides_no_suspensio
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_restore_takes_the_backup_and_names_the_file() {
+async fn every_restore_of_the_backup_names_the_file() {
     let (env, name) = with_busy_database().await;
+    env.ok("accept pvc/data --inconsistent").await;
 
     env.ok("restore wiki --to copy").await.assert_has(FILE);
     assert!(env.files("copy").contains_key(FILE));
@@ -89,7 +92,18 @@ async fn finding_outlasts_the_recycle_bin_the_policy_and_the_cluster() {
     env.init("--existing").await;
     env.settle().await;
     env.ok("snapshots").await.assert_has("DatabaseChanged");
-    env.ok("restore --all --yes").await.assert_has(FILE);
+    env.run("restore --all --yes")
+        .await
+        .assert_has(INCONSISTENT)
+        .assert_has("the last good backup");
+    let newest = env
+        .list("snapshots")
+        .into_iter()
+        .find(|it| it["status"]["stats"]["changedDatabase"] == FILE);
+    let name = newest.unwrap()["metadata"]["name"].take();
+    env.ok(&format!("restore snapshot/{} --to data", name.as_str().unwrap()))
+        .await
+        .assert_has(FILE);
     assert!(env.files("data").contains_key(FILE));
 }
 

@@ -41,6 +41,14 @@ pub async fn populate(env: &TestEnv, pvc: &str) {
     env.settle().await;
 }
 
+/// Lets the newest Restore, which must be waiting, take the newest backup.
+async fn approve_populator(env: &TestEnv) {
+    let name = env.list("restores").pop().unwrap()["metadata"]["name"].take();
+    let line = format!("approve restore/{} --yes", name.as_str().unwrap());
+    env.ok(&line).await.assert_has("Approved");
+    env.settle().await;
+}
+
 /// Whether a backup with this file has a Snapshot, and so was not pruned.
 pub fn has_snapshot_with(env: &TestEnv, file: &str) -> bool {
     let mut ids = Vec::new();
@@ -137,7 +145,7 @@ async fn restore_of_the_newer_data_leaves_the_loss_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn populator_takes_the_newer_data_and_leaves_the_loss_open_unless_it_is_accepted() {
+async fn approved_populator_takes_the_newer_data_and_leaves_the_loss_open_unless_it_is_accepted() {
     for is_accepted in [false, true] {
         let env = reinstalled(&["data"]).await;
         if is_accepted {
@@ -146,6 +154,9 @@ async fn populator_takes_the_newer_data_and_leaves_the_loss_open_unless_it_is_ac
         }
         env.delete(DATA);
         populate(&env, "data").await;
+        if !is_accepted {
+            approve_populator(&env).await;
+        }
         assert_eq!(files(&env, "data"), "fresh");
         let conditions = env.list("restores")[0]["status"]["conditions"].to_string();
         assert_eq!(
@@ -276,10 +287,11 @@ async fn recovery_restores_the_other_applications_and_asks_once_for_the_pvcs_of_
     env.ok("rollback wiki --yes").await;
     assert_eq!([files(&env, "data"), files(&env, "index")], ["v1", "v1"]);
 
-    // No backup has followed, so populators take the newest run for both PVCs, and the loss is open again.
+    // No backup has followed, so the loss is open again, and the populators of both PVCs wait.
     for pvc in ["data", "index"] {
         env.delete(&format!("persistentvolumeclaims/{pvc}"));
         populate(&env, pvc).await;
+        approve_populator(&env).await;
     }
     assert_eq!([files(&env, "data"), files(&env, "index")], ["fresh", "v2"]);
     env.run("doctor").await.assert_has("PvcRecreated");

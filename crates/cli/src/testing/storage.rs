@@ -275,6 +275,8 @@ async fn populator_names_earlier_data_in_a_former_repository() {
     env.add_application("shop", "wiki", &["data"]).await;
     back_up(&env, "fresh").await;
     recreate_with_populator(&env).await;
+    env.ok("approve restore/fill --yes").await.assert_has("Approved");
+    env.settle().await;
     assert_eq!(
         env.get("restores/fill")["status"]["resolved"]["earlierDataTime"],
         lost

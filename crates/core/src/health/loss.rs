@@ -8,8 +8,13 @@ use jiff::Timestamp;
 /// Returns the last good backup, and at most one problem.
 pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
     let history = facts.history(now);
+    let newest = history.last_good();
+    let all = history.backups().iter();
+    let good = newest.and_then(|newest| all.chain([newest]).rfind(|it| it.is_good_for(newest)));
+    let doubtful = newest.filter(|newest| good.is_none_or(|good| !good.is_close_to(newest)));
     let mut health = Health {
-        last_good: history.last_good().cloned(),
+        last_good: good.cloned(),
+        doubtful: doubtful.cloned(),
         is_retired: history.is_retired(),
         ..Health::default()
     };

@@ -8,7 +8,7 @@ pub mod stopped;
 
 pub use crate::history::{Backup, Volume, covering};
 
-use crate::history::{self, History, Sizes};
+use crate::history::{self, Flaw, History, Sizes};
 use crate::reasons::{Reason, Severity};
 use crate::schedule::Timetable;
 use crate::units;
@@ -90,7 +90,7 @@ pub struct Protection {
     pub schedules: Vec<Schedule>,
     /// The previous [`Health::clocks`], without those of suspended schedules.
     pub clocks: overdue::Clocks,
-    /// The last successful backup, even if it can no longer be restored.
+    /// The last good backup, even if it can no longer be restored.
     pub last_success: Option<Success>,
     /// The backups that have failed or are being retried, each since its start.
     pub failures: Vec<Evidence>,
@@ -135,6 +135,8 @@ pub struct Evidence {
     pub file: Option<String>,
     /// For overdue backups: the schedule or its policy is absent, or newer than the first missed run.
     pub is_schedule_replaced: bool,
+    /// For overdue backups: the flaw of the newest backup.
+    pub flaw: Option<Flaw>,
     /// For a loss: the PVC has returned to data that is older than the lost data.
     pub has_earlier_data: bool,
     /// For a loss: the sizes of the backups, if both are known.
@@ -213,6 +215,15 @@ impl Problem {
             }
             (Kind::Blocked, _) => format!("Backups of PVC {pvc} cannot start."),
             (Kind::Failing, _) => format!("The last backup of PVC {pvc} failed."),
+            (Kind::Late, _) if let Some(flaw) = self.evidence.flaw => {
+                let cause = match flaw {
+                    Flaw::Inconsistent => "may be inconsistent",
+                    Flaw::Misdated => "is dated in the future, so correct the clocks of the nodes",
+                };
+                format!(
+                    "PVC {pvc} has had no good backup for at least two scheduled runs. Its newest {cause}."
+                )
+            }
             (Kind::Late, _) if self.evidence.is_schedule_replaced => format!(
                 "PVC {pvc} has had no successful backup for at least two scheduled runs. Its schedule or policy was \
                  deleted or re-created in that time, which cancels running backups, so check whether a controller \
@@ -246,16 +257,18 @@ impl Problem {
 #[must_use]
 pub fn inconsistency_warning(pvc: &str, file: &str) -> String {
     format!(
-        "The newest backup of PVC {pvc} may be inconsistent because the database file {file} changed during the backup \
-         or its log is excluded, so back up a dump or a VolumeSnapshot instead, or include an excluded log (see docs/database.md)."
+        "The newest backup of PVC {pvc} may be inconsistent because {file} was in use during the backup or the backup \
+         lacks a database's log, so back up a dump, or a VolumeSnapshot that includes the log (see docs/database.md)."
     )
 }
 
 /// The health of one PVC.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Health {
-    /// The newest backup that has the PVC's data.
+    /// The newest good backup that has the PVC's data.
     pub last_good: Option<Backup>,
+    /// The newest backup that has the PVC's data, if the week before it has no good one.
+    pub doubtful: Option<Backup>,
     /// At most one of each kind, most urgent first.
     pub problems: Vec<Problem>,
     /// The PVC does not exist, and a user has accepted that.
@@ -315,7 +328,7 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
         if let Some(volume) = &facts.volume {
             health.report(Kind::TestFailing, protection.failed_test.clone());
             health.warn(Kind::Inconsistent, facts.changed_database.clone());
-            check_attempts(&mut health, protection, now);
+            check_attempts(&mut health, facts, protection, now);
             check_age(&mut health, facts, volume, protection, now);
         } else if facts.backups.is_empty() && !health.is_retired {
             let cause = if facts.is_terminating {
@@ -336,8 +349,13 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
 }
 
 /// Reports backups that fail or cannot start.
-fn check_attempts(health: &mut Health, protection: &Protection, now: Timestamp) {
+fn check_attempts(health: &mut Health, facts: &Facts, protection: &Protection, now: Timestamp) {
+    let doubtful = facts
+        .backups
+        .iter()
+        .rfind(|it| it.is_local() && it.flaw.is_some());
     let succeeded = protection.last_success.map(|success| success.started_at);
+    let succeeded = succeeded.max(doubtful.map(|backup| backup.started_at));
     let failures = protection
         .failures
         .iter()
@@ -377,6 +395,9 @@ fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &P
     }
 
     overdue::check(health, volume, protection, now);
+    if let Some(late) = health.problems.iter_mut().find(|it| it.kind == Kind::Late) {
+        late.evidence.flaw = facts.backups.last().and_then(|newest| newest.flaw);
+    }
 
     let covered = protection.since.max(volume.created_at);
     let succeeded = protection.last_success.map(|success| success.ended_at);

@@ -2,7 +2,7 @@
 //! (`docs/design/history.md#choosing-a-backup`).
 
 use super::pvc::is_requested;
-use super::{Entry, LossKind, Origin, Provenance, PvcHistory, Request, State, runs};
+use super::{Entry, Flaw, LossKind, Origin, Provenance, PvcHistory, Request, State, runs};
 use jiff::SignedDuration;
 use std::collections::BTreeMap;
 
@@ -23,7 +23,18 @@ pub struct Choice {
     pub given_up: Vec<Entry>,
     /// The newer backups whose run lacks some of the PVCs.
     pub of_partial_runs: Vec<Entry>,
+    /// The last good backup of each PVC whose chosen one may be inconsistent.
+    pub last_good: Run,
     pub doubts: Vec<Doubt>,
+}
+
+impl Choice {
+    /// The sentence that names a PVC's [last good backup](Self::last_good).
+    #[must_use]
+    pub fn good_note(&self, pvc: &str) -> Option<String> {
+        let good = self.last_good.get(pvc)?;
+        Some(format!("The last good backup of PVC {pvc} is {good}."))
+    }
 }
 
 /// A reason for which the user may want another backup than the chosen one.
@@ -39,6 +50,10 @@ pub struct Doubt {
 pub enum DoubtKind {
     /// It is older, and has data that the PVC has lost since.
     Loss(LossKind),
+    /// It is good and at most a week older, and the chosen one may be inconsistent.
+    Inconsistent,
+    /// It seems newer, but is dated in the future.
+    Misdated,
     /// It is newer, and in the recycle bin or on its way there.
     Deleted,
     /// It is newer, and no repository object can read it.
@@ -60,9 +75,26 @@ impl DoubtKind {
         match entry.state {
             State::InBin | State::Terminating => Self::Deleted,
             State::Unreachable(_) => Self::Unreachable,
+            State::Available if entry.backup.flaw == Some(Flaw::Misdated) => Self::Misdated,
             State::Available if entry.origin() == Origin::OtherCluster => Self::OtherCluster,
             State::Available => Self::OtherIdentity,
         }
+    }
+
+    /// The doubt in one sentence, if the alternative is an older backup of `pvc`.
+    #[must_use]
+    pub fn describe(self, pvc: &str) -> Option<String> {
+        Some(match self {
+            Self::Loss(LossKind::Shrunk) => {
+                format!("The newer backups of PVC {pvc} are much smaller, so they may lack earlier data.")
+            }
+            Self::Loss(_) => {
+                format!("PVC {pvc} was re-created, so its newer backups may lack the earlier data.")
+            }
+            Self::Inconsistent => format!("The newer backups of PVC {pvc} may be inconsistent."),
+            Self::Misdated | Self::Deleted | Self::Unreachable | Self::IncompleteList => return None,
+            Self::OtherCluster | Self::OtherIdentity | Self::OtherFiles => return None,
+        })
     }
 }
 
@@ -95,6 +127,12 @@ pub fn choose(histories: &[&PvcHistory], request: &Request<'_>) -> Choice {
 
     if request.at.is_none() {
         skip_given_up_data(&mut choice, histories, request);
+    }
+    for history in histories {
+        let good = last_good(history, choice.run.get(&history.pvc), request);
+        choice
+            .last_good
+            .extend(good.map(|it| (it.pvc.clone(), it.clone())));
     }
     choice.doubts = doubts(histories, &choice.run, request);
     choice
@@ -139,6 +177,9 @@ pub fn doubts(histories: &[&PvcHistory], run: &Run, request: &Request<'_>) -> Ve
 
         if let Some(chosen) = chosen {
             found.extend(losses(history, chosen));
+            let good = last_good(history, Some(chosen), request);
+            let good = good.filter(|good| good.backup.is_close_to(&chosen.backup));
+            found.extend(good.map(|good| (DoubtKind::Inconsistent, good)));
             found.extend(other_writers(history, chosen, request));
             if request.incomplete.contains(&chosen.repository) {
                 found.push((DoubtKind::IncompleteList, chosen));
@@ -154,6 +195,17 @@ pub fn doubts(histories: &[&PvcHistory], run: &Run, request: &Request<'_>) -> Ve
         }));
     }
     all
+}
+
+/// The newest good backup before `chosen`, if that is doubtful.
+fn last_good<'a>(
+    history: &'a PvcHistory,
+    chosen: Option<&Entry>,
+    request: &Request<'_>,
+) -> Option<&'a Entry> {
+    let chosen = chosen.filter(|chosen| chosen.backup.flaw.is_some())?;
+    let mut all = history.selectable(request).into_iter();
+    all.rfind(|entry| entry.backup.is_good_for(&chosen.backup))
 }
 
 /// The backups that are newer than `chosen`, but that a command may not take by itself. Returns only the newest of each

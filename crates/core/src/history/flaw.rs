@@ -1,6 +1,6 @@
 //! The one rule that says whether a backup is good (`docs/design/history.md#good-backups`).
 
-use super::Provenance;
+use super::{Backup, Provenance};
 use jiff::{SignedDuration, Timestamp};
 
 /// How much clocks normally differ at most.
@@ -25,12 +25,8 @@ impl Flaw {
     /// The flaw of a backup. `record` is read only if a database has changed, because parsing it is slow.
     #[must_use]
     pub fn of(is_misdated: bool, has_changed_database: bool, record: Option<&str>) -> Option<Self> {
-        let is_accepted = || {
-            record
-                .and_then(Provenance::parse)
-                .is_some_and(|it| it.inconsistency_accepted_on.is_some())
-        };
-        let inconsistent = (has_changed_database && !is_accepted()).then_some(Self::Inconsistent);
+        let accepted_on = || Provenance::parse(record?)?.inconsistency_accepted_on;
+        let inconsistent = (has_changed_database && accepted_on().is_none()).then_some(Self::Inconsistent);
         is_misdated.then_some(Self::Misdated).or(inconsistent)
     }
 
@@ -38,5 +34,18 @@ impl Flaw {
     #[must_use]
     pub fn counts(self, accepts_inconsistency: bool) -> bool {
         self == Self::Misdated || !accepts_inconsistency
+    }
+}
+
+impl Backup {
+    /// Whether this is a good backup of the same lineage as `other`, and not newer.
+    pub(crate) fn is_good_for(&self, other: &Self) -> bool {
+        let [own, others] = [self, other].map(|it| Some(&it.provenance.as_ref()?.lineage.as_ref()?.id));
+        self.flaw.is_none() && self.started_at <= other.started_at && own.or(others) == others.or(own)
+    }
+
+    /// Whether this backup is at most a week older than `other`, so that a user may prefer it.
+    pub(crate) fn is_close_to(&self, other: &Self) -> bool {
+        other.data_time().duration_since(self.data_time()) <= SignedDuration::from_hours(7 * 24)
     }
 }

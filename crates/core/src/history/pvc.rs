@@ -2,7 +2,7 @@
 //! (`docs/design/history.md#terms`).
 
 use super::origin::drop_later_foreign;
-use super::{Backup, History, Origin};
+use super::{Backup, Flaw, History, Origin};
 use jiff::Timestamp;
 
 /// Whether a backup can be restored now.
@@ -19,7 +19,7 @@ pub enum State {
     Unreachable(String),
 }
 
-/// A backup in a [`PvcHistory`]. Safety backups and possibly inconsistent ones have no entry.
+/// A backup in a [`PvcHistory`]. Safety backups and those of a restarted application have no entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Entry {
     /// Its name is that of the DeletedSnapshot if the state is [`State::InBin`].
@@ -76,7 +76,7 @@ impl Entry {
     pub(super) fn rank(&self) -> impl Ord + use<'_> {
         (
             self.state != State::Available,
-            self.has_omissions,
+            (self.backup.flaw.is_some(), self.has_omissions),
             !self.is_in_first_repository,
             &self.repository,
             std::cmp::Reverse(self.started_at()),
@@ -160,6 +160,7 @@ impl PvcHistory {
         let mut all: Vec<_> = self.entries.iter().collect();
         all.retain(|entry| {
             entry.state == State::Available
+                && entry.backup.flaw != Some(Flaw::Misdated)
                 && is_requested(entry, request)
                 && !self.is_of_other_policy(entry, request)
         });

@@ -195,8 +195,8 @@ reasons! {
         BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and stays `Ready`.";
         BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
-        DatabaseChanged: Warning, NoCommand, "A database file changed while the PVC's newest backup read the live volume, or the backup excludes its log, so that backup may be inconsistent. [Back up a dump or a VolumeSnapshot](../database.md), include an excluded log, or accept the warning.";
-        BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no successful backup for two scheduled runs and 15 minutes. Check its latest Snapshot.";
+        DatabaseChanged: Warning, NoCommand, "A database or a block device was in use while the PVC's newest backup read the live volume, or the backup lacks a database's log, so that backup may be inconsistent. [Back up a dump or a VolumeSnapshot](../database.md), keep the log in the backup, add hooks, or accept the warning.";
+        BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no good backup for two scheduled runs and 15 minutes. A backup that may be inconsistent, or is dated in the future, does not count. Check the latest Snapshot.";
     }
     "Backups" {
         SnapshotCreated: Normal, NoCommand, "The backup is in the repository.";
@@ -262,6 +262,7 @@ reasons! {
         NoSnapshot: Normal, NoCommand, "There is no data: a Restore with `onMissingSnapshot: Continue` left its target unchanged, or a deleted Snapshot never completed a backup.";
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No backup matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
         IdentityMismatch: Error, DecideSkippedBackups, "The newest backup of the PVC has another identity or is from another cluster, so the restore waits instead of using older data or none. The message says how to restore that backup, and how to skip it. Neither prunes anything.";
+        BackupInDoubt: Error, DecideSkippedBackups, "The newest backup may lack data that the PVC has lost, may be inconsistent, is dated in the future, or is from another run than the backups of the policy's other PVCs. The restore [waits](restores.md#if-the-newest-backup-is-in-doubt) until you choose a backup or approve.";
         SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # gets the backups back"]),
             "The newest backup of the PVC is in the recycle bin, so a restore waits instead of using older data or none. Undelete the backup, or skip it as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The backup belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";

@@ -29,6 +29,7 @@ crate::causes! {
         InBin => SnapshotsInBin,
         /// The newest snapshot is empty, but an earlier one is not.
         EmptySnapshot => SourceShrank,
+        InDoubt => BackupInDoubt,
         TargetNotFound => PvcNotFound,
         /// The target, or another PVC of a pod that would have to stop, is being deleted.
         TargetTerminating => PvcTerminating,
@@ -92,6 +93,7 @@ impl RestoreReason {
             | Self::PolicyInvalid
             | Self::OtherIdentity
             | Self::InBin
+            | Self::InDoubt
             | Self::EmptySnapshot
             | Self::TargetNotFound
             | Self::WaitingForClaim

@@ -1,7 +1,7 @@
 //! Finds the snapshots of one source in a repository listing, by username, hostname and path, and selects one of
 //! them for a Restore (`docs/design/history.md#choosing-a-backup`).
 
-use crate::history::{Backup, History, Origin, Provenance};
+use crate::history::{Backup, History, Origin, Provenance, is_future};
 use crate::ids::SnapshotId;
 use holdfast_protocol::restore::{EXAMPLE_LENGTH, OtherSnapshot, SnapshotQuery};
 use jiff::Timestamp;
@@ -79,15 +79,16 @@ pub enum Choice<'a> {
 }
 
 /// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
-/// newer. After a data loss, the plugin lets the user choose between two backups, but a Restore takes the newer one.
-/// `cluster` is the UID of this cluster.
+/// newer. `cluster` is the UID of this cluster.
 #[must_use]
 pub fn search<'a>(candidates: &'a [Candidate], wanted: &SnapshotQuery, cluster: &str) -> Choice<'a> {
-    let of_identity: Vec<&Candidate> = candidates
+    let mut of_identity: Vec<&Candidate> = candidates
         .iter()
         .filter(|c| c.username == wanted.username && c.hostname == wanted.hostname)
         .filter(|c| wanted.path.as_ref().is_none_or(|path| *path == c.path))
         .collect();
+    let count = of_identity.len();
+    of_identity.retain(|c| wanted.now.is_none_or(|now| !is_future(c.start, now)));
     let history = history_of(&of_identity, wanted, cluster);
 
     let paths: BTreeSet<&str> = history
@@ -109,7 +110,7 @@ pub fn search<'a>(candidates: &'a [Candidate], wanted: &SnapshotQuery, cluster: 
     let found = selected.and_then(|backup| of_identity.get(backup.name.parse::<usize>().ok()?).copied());
     let Some(snapshot) = found else {
         return Choice::Nothing {
-            of_identity: of_identity.len(),
+            of_identity: count,
             oldest: oldest_first.first().map(|backup| backup.data_time()),
         };
     };

@@ -123,6 +123,7 @@ impl View<'_> {
         let query = SnapshotQuery {
             snapshot_id: wanted.id.clone(),
             as_of: wanted.as_of,
+            now: Some(jiff::Timestamp::now()),
             binned: wanted.binned.clone(),
             offset: 0,
             others: None,

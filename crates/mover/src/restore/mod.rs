@@ -845,6 +845,7 @@ mod tests {
         };
         let reported = |username: &str, others: Option<IdentityScope>| {
             let wanted = SnapshotQuery {
+                now: None,
                 binned: Vec::new(),
                 failed: Vec::new(),
                 selection: Vec::new(),
@@ -891,6 +892,7 @@ mod tests {
             unreadable: vec!["bad".into()],
         };
         let wanted = |id: Option<&str>| SnapshotQuery {
+            now: None,
             binned: Vec::new(),
             failed: Vec::new(),
             selection: Vec::new(),

@@ -115,6 +115,7 @@ fn session(idle_seconds: u64) -> Operation {
             snapshot_id: None,
             offset: 0,
             as_of: None,
+            now: None,
             others: None,
             binned: Vec::new(),
             failed: Vec::new(),

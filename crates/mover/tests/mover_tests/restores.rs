@@ -23,6 +23,7 @@ pub fn wanted(offset: u32) -> Operation {
     let source = source();
     Operation::Resolve {
         wanted: SnapshotQuery {
+            now: None,
             binned: Vec::new(),
             failed: Vec::new(),
             selection: Vec::new(),

@@ -115,10 +115,9 @@ fn mounts(
     let listed = pvcs.iter().map(|entry| entry.pvc.as_str());
     let all = listed.chain(backed_up.into_iter().take(bounds::MAX_PVCS));
     let mounts = all.filter_map(|name| {
-        let mount = match ctx.cache.pvc(&ObjectKey::new(policy.namespace()?, name)) {
-            Some(pvc) => pvc.scheduled_backups.as_ref()?.mount.clone()?,
-            None => published(policy)?.mounts.get(name)?.clone(),
-        };
+        let pvc = ctx.cache.pvc(&ObjectKey::new(policy.namespace()?, name));
+        let recorded = pvc.and_then(|pvc| pvc.scheduled_backups.as_ref()?.mount.clone());
+        let mount = recorded.or_else(|| published(policy)?.mounts.get(name).cloned())?;
         Some((name.to_owned(), mount))
     });
     mounts.collect()
@@ -233,7 +232,7 @@ fn of_target(
     let mut entry = PvcHealth::new(&key.namespace, &pvc.key.name, repository_key.name(), &health);
     // Deleting a schedule removes its Snapshots, until a scan brings them back.
     if let Some(previous) = previous
-        && let Some(good) = &previous.last_good_backup
+        && let Some(good) = previous.best_backup()
         && facts
             .backups
             .iter()
@@ -270,7 +269,7 @@ fn carry_over(previous: &PvcHealth, health: &Health, mut facts: Facts, now: Time
             .filter(|problem| problem.kind == Kind::Late),
     );
 
-    let Some(good) = &previous.last_good_backup else {
+    let Some(good) = previous.best_backup() else {
         return entry;
     };
     if entry.problems.iter().any(|problem| problem.accept_with.is_some()) {

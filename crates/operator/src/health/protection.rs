@@ -35,7 +35,12 @@ pub fn observe(
         failed_test: failed_test(cache, policy),
         ..Protection::default()
     };
-    for view in attempts {
+    let pvc = ObjectKey::new(policy.namespace().unwrap_or_default(), target.pvc_name());
+    let accepts = cache.pvc(&pvc).is_some_and(|pvc| pvc.accepts_inconsistency);
+    for view in attempts
+        .iter()
+        .filter(|view| view.is_failing() || !view.is_doubtful(accepts, now))
+    {
         add_attempt(&mut protection, view, now);
     }
 
@@ -130,7 +135,10 @@ pub fn add_earlier_results(
     attempts: &[Arc<SnapshotView>],
     previous: Option<&PvcHealth>,
 ) {
-    let discovered = facts.backups.iter().rfind(|backup| backup.is_local());
+    let discovered = facts
+        .backups
+        .iter()
+        .rfind(|it| it.is_local() && it.flaw.is_none());
     let success = discovered.map(|backup| Success {
         started_at: backup.started_at,
         ended_at: backup.ended_at,

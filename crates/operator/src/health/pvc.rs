@@ -198,7 +198,7 @@ fn from_policy(policy: &SnapshotPolicy, pvc: &str, state: &PvcState) -> Option<S
     }
 
     let mut entries = policy.status.as_ref()?.health.as_ref()?.pvcs.iter();
-    let entry = entries.find(|entry| entry.pvc == pvc && entry.last_good_backup.is_some())?;
+    let entry = entries.find(|entry| entry.pvc == pvc && entry.best_backup().is_some())?;
     let repository = keys::repositories(policy).find(|repository| repository.name() == entry.repository)?;
 
     Some(ScheduledBackups {

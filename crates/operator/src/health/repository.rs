@@ -191,7 +191,7 @@ impl Tracker {
         if !is_protected && pvc.former_policy(&ctx.cache).is_none() {
             let mut health = evaluate(&facts, now);
             if self.unlisted.contains_key(&key) {
-                health.last_good = None;
+                (health.last_good, health.doubtful) = (None, None);
             }
             let entry = PvcHealth::new(&key.namespace, &key.name, view.key.name(), &health);
             self.rechecks

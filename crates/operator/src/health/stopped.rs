@@ -52,7 +52,7 @@ pub fn schedules(cache: &Cache, policy: &SnapshotPolicy, pvcs: &[PvcHealth]) -> 
 }
 
 fn last_backup(pvcs: &[PvcHealth]) -> Timestamp {
-    let backups = pvcs.iter().filter_map(|entry| entry.last_good_backup.as_ref());
+    let backups = pvcs.iter().filter_map(|entry| entry.best_backup());
     backups.map(|backup| backup.start_time).max().unwrap_or_default()
 }
 
@@ -109,7 +109,7 @@ fn cause(cache: &Cache, policy: &SnapshotPolicy, key: &ObjectKey, entry: &PvcHea
         return schedules.iter().map(|schedule| schedule.stop_cause()).min()?;
     }
 
-    let had_scheduled_backups = entry.last_good_backup.is_some()
+    let had_scheduled_backups = entry.best_backup().is_some()
         && (had_schedule(policy)
             || Pvc::read(cache, key.clone())
                 .snapshots

@@ -70,6 +70,9 @@ fn entry(
         expires_at = expires_at.max(expiry(Class::Unusual, undeleted_at.min(deleted_at), window));
     }
 
+    let mut timing = status.timing.clone().unwrap_or_default();
+    timing.end_time = view.corrected_time(now).or(timing.end_time);
+
     let snapshot = BinnedSnapshot {
         name: key.name,
         namespace: key.namespace.clone(),
@@ -87,7 +90,7 @@ fn entry(
         identity: recorded.identity.clone()?,
         description: recorded.description.clone(),
         data_time: status.data_time,
-        timing: status.timing.clone().unwrap_or_default(),
+        timing,
         stats: status.stats.clone(),
         provenance: status.provenance.clone(),
         pin: view.spec.pin,

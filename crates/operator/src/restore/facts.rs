@@ -88,6 +88,10 @@ pub struct Query {
     pub lost_at: Option<Timestamp>,
     /// The newest backup that the Restore passes over, unless the Job finds a still newer one.
     pub newer: Option<NewerBackup>,
+    /// What a command would ask about the newest backup, as sentences that each end with a space.
+    pub doubts: String,
+    /// The sentence that names the last good backup, if the newest is doubtful.
+    pub last_good: Option<String>,
     /// The PVC's backups that a user can choose instead, oldest first.
     pub available: Vec<Entry>,
     /// What passing over `newer` leads to, if a complete list of Snapshots shows that without a Job.
@@ -112,8 +116,10 @@ pub struct NewerBackup {
 }
 
 /// What a Restore provides if a user approves.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
+    /// The newest backup, despite [`Query::doubts`]. Approving one of the others also approves this.
+    InDoubt,
     OlderBackup,
     /// Approving this also approves an older backup.
     NoData,

@@ -233,9 +233,7 @@ pub fn summary(facts: &RestoreFacts, status: &RestoreStatus) -> String {
              use this time as asOf.")
     });
     let newer = resolved.and_then(|resolved| resolved.passed_over.as_ref());
-    let newer = newer.map_or_else(String::new, |text| {
-        format!(" A newer backup was passed over. {text}")
-    });
+    let newer = newer.map_or_else(String::new, |text| format!(" {text}"));
     let database = resolved.and_then(|resolved| resolved.inconsistency());
     let database = database.map_or_else(String::new, |text| format!(" {text}"));
     let owners = status

@@ -472,7 +472,7 @@ async fn all_pvcs_return_to_one_run_or_the_rollback_is_refused() {
     });
     env.put(
         &of_logs,
-        json!({ "status": { "timing": { "startTime": late }, "conditions": [condition] } }),
+        json!({ "status": { "timing": { "startTime": late, "endTime": late }, "conditions": [condition] } }),
     );
     let output = env.run("rollback wiki --at 2026-01-01T13:00:00Z").await;
     output

@@ -156,7 +156,7 @@ fn redundant_policy(inventory: &Inventory, policy: &SnapshotPolicy, successors: 
 
     let untried: BTreeSet<_> = successors
         .iter()
-        .filter(|volume| volume.health.last_good_backup.is_none())
+        .filter(|volume| volume.health.best_backup().is_none())
         .filter_map(|volume| volume.policy.map(ObjectName::of))
         .collect();
     let first_backups = untried.iter().map(|other| {

@@ -245,7 +245,7 @@ impl<'a> Relevance<'a> {
         match phase {
             // A flaw, such as skipped files, matters in the backup that a restore would use.
             SnapshotPhase::Succeeded => volumes
-                .filter_map(|volume| volume.health.last_good_backup.as_ref())
+                .filter_map(|volume| volume.health.best_backup())
                 .any(|good| object.meta().name.as_ref() == Some(&good.snapshot)),
             SnapshotPhase::Pending => related
                 .pvc

@@ -37,7 +37,7 @@ fn is_used(index: &Index<'_>, pvc: &PersistentVolumeClaim) -> bool {
 pub fn successor<'a>(index: &Index<'a>, volume: &Volume<'_>) -> Option<(ObjectName, Move<'a>)> {
     let former = volume.pvc();
     // A PVC that is newer than this backup stays a candidate after a user has protected it.
-    let backed_up_at = volume.health.last_good_backup.as_ref()?.start_time;
+    let backed_up_at = volume.health.best_backup()?.start_time;
 
     let pvcs = index.inventory.pvcs.iter();
     let candidates = pvcs.filter(|pvc| pvc.namespace() == former.namespace && needs_backups(pvc));

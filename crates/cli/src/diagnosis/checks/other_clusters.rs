@@ -50,9 +50,8 @@ pub fn finding(index: &Index<'_>, volume: &Volume<'_>, now: Timestamp) -> Option
     let (start, cluster) = newest_of_other_cluster(index, volume)?;
     let is_newest = volume
         .health
-        .last_good_backup
-        .iter()
-        .all(|good| good.start_time <= start);
+        .best_backup()
+        .is_none_or(|good| good.start_time <= start);
     let is_active = is_newest || now.duration_since(start) < CLUSTER_ACTIVE_FOR;
     if !is_active || start < volume.policy?.creation_timestamp()?.0 {
         return None;

@@ -93,7 +93,7 @@ fn representative<'v, 'a>(
     let PvcHealth { namespace, pvc, .. } = &volume.health;
     all.iter()
         .filter(|other| other.health.namespace == *namespace && other.health.pvc == *pvc)
-        .max_by_key(|other| Some(other.health.last_good_backup.as_ref()?.start_time))
+        .max_by_key(|other| Some(other.health.best_backup()?.start_time))
         .unwrap_or(volume)
 }
 
@@ -160,6 +160,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     let source = run.or_else(|| index.get(owner.as_ref()?));
     let explanation = source.map(|object| details(object, finding.cause));
 
+    let is_busy = volume.health.problem(Reason::DatabaseChanged).is_some();
     match health::kind(problem) {
         Some(Kind::Missing) if let Some(restore) = index.awaited_restores.get(&volume.pvc()) => {
             point_to_restore(index, finding, restore)
@@ -197,7 +198,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         },
         Some(Kind::Held) => with_remedy(index, finding.explain([conditions::DATA_IS_KEPT]), source),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
-        Some(Kind::Inconsistent) => {
+        Some(kind) if kind == Kind::Inconsistent || (kind == Kind::Late && is_busy) => {
             let note = "add a hook that writes a dump and exclude the database, or set copyMethod: Snapshot";
             let accept = Command::new("accept")
                 .object(&volume.pvc())
@@ -223,7 +224,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 .explain(reconnection(index, volume));
             with_remedy(index, explained, source)
         }
-        None => finding
+        Some(Kind::Inconsistent) | None => finding
             .explain(["Upgrade the plugin to get the remedy."])
             .with(owner.map(|owner| kubectl::describe(owner, ""))),
     }
@@ -348,7 +349,7 @@ fn details(object: &AnyObject, cause: Option<Reason>) -> String {
 
 /// How to reach the backups of a PVC that has only unreachable ones.
 fn reconnection(index: &Index<'_>, volume: &Volume<'_>) -> Option<String> {
-    if volume.health.last_good_backup.is_some() {
+    if volume.health.best_backup().is_some() {
         return None;
     }
     let cause = index.unreachable.get(&volume.pvc())?;
@@ -357,7 +358,7 @@ fn reconnection(index: &Index<'_>, volume: &Volume<'_>) -> Option<String> {
 
 /// Whether the PVC named a volume populator at the time of its last good backup.
 fn had_populator(index: &Index<'_>, volume: &Volume<'_>) -> bool {
-    let name = volume.health.last_good_backup.as_ref().map(|good| &good.snapshot);
+    let name = volume.health.best_backup().map(|good| &good.snapshot);
     let mut backups = index.backups_of(&volume.pvc()).iter();
     let recorded = backups
         .find(|backup| backup.metadata.name.as_ref() == name)
@@ -401,7 +402,7 @@ fn compare_and_decide(
 
 fn compare(index: &Index<'_>, volume: &Volume<'_>, pvc: &ObjectName) -> Step {
     let backups = index.backups_of(&volume.pvc());
-    let name = volume.health.last_good_backup.as_ref().map(|good| &good.snapshot);
+    let name = volume.health.best_backup().map(|good| &good.snapshot);
 
     match backups
         .iter()
@@ -429,7 +430,7 @@ fn has_central_movers(index: &Index<'_>, volume: &Volume<'_>) -> bool {
 /// The command that gives an existing PVC its data back. A rollback can be undone, because it takes a safety backup.
 fn bring_back(index: &Index<'_>, volume: &Volume<'_>, kind: Kind, to: Option<&str>) -> Step {
     let namespace = &volume.health.namespace;
-    match &volume.health.last_good_backup {
+    match volume.health.best_backup() {
         Some(backup) => {
             let backup = ObjectName::new::<Snapshot>(Some(namespace), &backup.snapshot);
             if has_central_movers(index, volume) {

@@ -50,7 +50,7 @@ pub fn volumes<'a>(index: &Index<'a>, now: Timestamp) -> Vec<Volume<'a>> {
 pub fn reported_volumes<'a>(index: &Index<'a>, now: Timestamp) -> Vec<Volume<'a>> {
     let mut all = volumes(index, now);
     for volume in all.iter_mut().filter(|volume| volume.is_being_listed(index)) {
-        volume.health.last_good_backup = None;
+        (volume.health.last_good_backup, volume.health.doubtful_backup) = (None, None);
     }
     all
 }

@@ -80,7 +80,7 @@ impl Volume<'_> {
             State::new("BeingListed", "Being listed", Tone::Warn)
         } else if self.health.stopped_since.is_some() {
             State::new("Unscheduled", "Not scheduled", Tone::Plain)
-        } else if self.health.last_good_backup.is_none() {
+        } else if self.health.best_backup().is_none() {
             State::new("Pending", "No backup yet", Tone::Warn)
         } else {
             State::new("Healthy", "Healthy", Tone::Good)

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups};
 use holdfast_cache::health::{PvcState, facts};
-use holdfast_core::health::{Backup, Health};
+use holdfast_core::health::{Health, evaluate};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
@@ -54,10 +54,7 @@ fn stopped_volume<'a>(
     let name = ObjectName::of(pvc);
     let namespace = name.namespace.as_deref()?;
 
-    let without_problems = Health {
-        last_good: last_good_backup(index, pvc, now),
-        ..Health::default()
-    };
+    let without_problems = without_problems(index, pvc, now);
     let mut health = PvcHealth::new(namespace, &name.name, &record.repository.name, &without_problems);
     add_stop(&mut health, pvc, record, now);
     if health.problems.is_empty() {
@@ -74,10 +71,11 @@ fn stopped_volume<'a>(
 }
 
 /// The record on the PVC names no backup, so this asks the PVC's history.
-fn last_good_backup(index: &Index<'_>, pvc: &PersistentVolumeClaim, now: Timestamp) -> Option<Backup> {
+fn without_problems(index: &Index<'_>, pvc: &PersistentVolumeClaim, now: Timestamp) -> Health {
     let backups = index.backups_of(&ObjectName::of(pvc)).iter().copied();
     let views: Vec<_> = backups.flat_map(snapshots::view_of).map(Arc::new).collect();
 
-    let history = facts(Some(&PvcState::of(pvc)), &views, now).history(now);
-    history.last_good().cloned()
+    let mut health = evaluate(&facts(Some(&PvcState::of(pvc)), &views, now), now);
+    health.problems.clear();
+    health
 }

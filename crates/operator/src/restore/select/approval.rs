@@ -4,7 +4,7 @@
 //! PVC that is being filled, and the time up to which backups are passed over.
 
 use crate::restore::destination::Target;
-use crate::restore::facts::{Outcome, RestoreFacts};
+use crate::restore::facts::{Outcome, RestoreFacts, SourceLookup};
 use crate::restore::step::RestoreStep;
 use holdfast_api::approval::Approval;
 use holdfast_core::command::Command;
@@ -20,6 +20,7 @@ impl Outcome {
     /// The start of the annotation's value, which a time follows.
     fn prefix(self, facts: &RestoreFacts) -> String {
         let name = match self {
+            Self::InDoubt => "newest",
             Self::OlderBackup => "older",
             Self::NoData => "empty",
         };
@@ -31,8 +32,9 @@ impl Outcome {
     /// Whether a user has approved this outcome. `newest` is the start of the newest backup that it passes over, if known.
     pub fn is_approved(self, facts: &RestoreFacts, newest: Option<Timestamp>) -> bool {
         let value = annotation(facts).unwrap_or_default();
-        let until = [self, Self::NoData]
+        let until = [Self::InDoubt, Self::OlderBackup, Self::NoData]
             .into_iter()
+            .filter(|outcome| *outcome >= self)
             .find_map(|outcome| value.strip_prefix(&outcome.prefix(facts))?.parse().ok());
 
         value == ALWAYS || (until.is_some() && newest <= until)
@@ -60,12 +62,17 @@ impl Outcome {
             &token,
         );
         let goal = match self {
+            Self::InDoubt => "restore the newest backup",
             Self::OlderBackup => "restore the older backup instead",
             Self::NoData => "proceed without data",
         };
 
-        let message = format!("{problem} To {goal}, run `{approve}` or `{annotate}`.");
-        RestoreStep::AwaitApproval(reason, message, token)
+        let doubts = match &facts.source {
+            Some(SourceLookup::Query(query)) => query.doubts.as_str(),
+            Some(_) | None => "",
+        };
+        let message = format!("{problem} {doubts}To {goal}, run `{approve}` or `{annotate}`.");
+        RestoreStep::AwaitApproval(reason, message.trim_start().to_owned(), token)
     }
 }
 

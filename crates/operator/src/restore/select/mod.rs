@@ -3,6 +3,7 @@
 
 pub mod access;
 mod approval;
+mod doubt;
 mod newer;
 mod repository;
 pub mod source;
@@ -142,8 +143,11 @@ fn select_or_wait(
     let wait = newer
         .as_ref()
         .and_then(|newer| newer.wait(facts, Outcome::OlderBackup));
-    snapshot.passed_over = newer.map(|newer| newer.description);
+    let newer = newer.map(|newer| format!("A newer backup was passed over. {}", newer.description));
+    snapshot.passed_over = newer.or(query.last_good.clone());
+    let is_in_doubt = !query.doubts.is_empty() && !Outcome::InDoubt.is_approved(facts, None);
     wait.or_else(|| reject_empty_snapshot(facts, query, &snapshot))
+        .or_else(|| is_in_doubt.then(|| Outcome::InDoubt.request(facts, None, RestoreReason::InDoubt, "")))
         .unwrap_or_else(|| RestoreStep::Select(snapshot.into()))
 }
 
@@ -208,7 +212,7 @@ fn reject_empty_snapshot(
         "The newest backup is empty, but the backup of {time} has data. To restore \
          that one, use that time as asOf in spec.source, or as --at in kubectl holdfast."
     );
-    if !Target::of(&facts.restore).repeats() {
+    if !Target::of(&facts.restore).repeats() && query.doubts.is_empty() {
         return Some(RestoreStep::Fail(RestoreReason::SnapshotMissing, problem));
     }
     Some(Outcome::NoData.request(facts, None, RestoreReason::EmptySnapshot, &problem))

@@ -9,7 +9,7 @@ use crate::restore::facts::{NewerBackup, Outcome, RestoreFacts};
 use crate::restore::step::RestoreStep;
 use holdfast_api::restore::OnMissingSnapshot;
 use holdfast_core::command::Command;
-use holdfast_core::history::{Entry, PvcHistory, State};
+use holdfast_core::history::{Entry, Flaw, PvcHistory, State};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, is_exact_time};
 use holdfast_protocol::restore::OtherSnapshot;
@@ -41,6 +41,9 @@ impl NewerBackup {
                 Reason::RepositoryNotFound.into(),
                 format!("is unreachable. {remedy}"),
             ),
+            (State::Available, _) if entry.backup.flaw == Some(Flaw::Misdated) => {
+                (RestoreReason::InDoubt, "is dated in the future.".to_owned())
+            }
             (State::Available, Some(cluster)) => (
                 RestoreReason::OtherIdentity,
                 format!("has the identity {identity}, and is from cluster {cluster}."),
@@ -81,7 +84,7 @@ impl NewerBackup {
     /// The step that waits instead of passing over this backup. `None` if the Restore may proceed with this outcome.
     pub fn wait(&self, facts: &RestoreFacts, outcome: Outcome) -> Option<RestoreStep> {
         let is_needed = match outcome {
-            Outcome::OlderBackup => wants_newest(facts),
+            Outcome::OlderBackup | Outcome::InDoubt => wants_newest(facts),
             // A Restore that fails instead leaves no volume empty. It waits only for an undelete, which takes moments.
             Outcome::NoData => {
                 Target::of(&facts.restore).has_volume()

@@ -9,7 +9,7 @@ use crate::restore::facts::{Outcome, RestoreFacts};
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::listing::{Listing, awaiting_scan};
 use holdfast_api::restore::FromPolicy;
-use holdfast_core::history::{Backup, Entry, PvcHistory, Request};
+use holdfast_core::history::{Entry, Flaw, PvcHistory, Request};
 use holdfast_protocol::work::SourceId;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -63,6 +63,7 @@ pub fn search(
     history: &PvcHistory,
     current: &Arc<RepositoryView>,
     source: &SourceId,
+    request: &Request<'_>,
 ) -> Search {
     let named = facts.restore.spec.repository.as_ref();
     let namespace = facts.source_namespace();
@@ -92,22 +93,9 @@ pub fn search(
         .iter()
         .skip(offset)
         .find(|view| view.provenance().is_some() && Some(place(view)) == chosen.map(place));
-    let selected = of_holdfast.or(chosen).map(|view| Entry {
-        backup: Backup {
-            started_at: view.started_at(),
-            ..Backup::default()
-        },
-        run: view.run().to_owned(),
-        ..Entry::default()
-    });
-    let request = Request {
-        policy: Some(&spec.name),
-        repository: named.map(|repository| repository.name.as_str()),
-        at: spec.as_of,
-        ..Request::default()
-    };
+    let is_selected = |entry: &&Entry| of_holdfast.or(chosen).is_some_and(|it| is_snapshot_of(it, entry));
     let newer = history
-        .newer_than(selected.as_ref(), &request)
+        .newer_than(history.entries.iter().find(is_selected), request)
         .find(|entry| candidates.iter().all(|view| !is_snapshot_of(view, entry)));
 
     let former = chosen
@@ -188,7 +176,10 @@ fn is_candidate(view: &SnapshotView, spec: &FromPolicy, history: &PvcHistory, so
         }
     });
 
-    is_of_source && view.is_regular() && spec.as_of.is_none_or(|time| view.data_time() <= time)
+    let is_misdated =
+        |entry: &Entry| entry.backup.flaw == Some(Flaw::Misdated) && is_snapshot_of(view, entry);
+    let is_selectable = view.is_regular() && !history.entries.iter().any(is_misdated);
+    is_of_source && is_selectable && spec.as_of.is_none_or(|time| view.data_time() <= time)
 }
 
 fn is_snapshot_of(view: &SnapshotView, entry: &Entry) -> bool {

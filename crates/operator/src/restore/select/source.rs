@@ -1,6 +1,6 @@
 //! Resolves a Restore's `spec.source` to a specific snapshot, or to a query for a lookup Job.
 
-use super::{access, newer, repository};
+use super::{access, doubt, newer, repository};
 use crate::cache::Cache;
 use crate::cache::history::is_namesake;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
@@ -19,7 +19,7 @@ use holdfast_api::names::ALLOW_SKIPPED_BACKUPS;
 use holdfast_api::restore::{FromIdentity, FromPolicy, RecordedSource, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
-use holdfast_core::history::{Entry, State};
+use holdfast_core::history::{Entry, Flaw, Request, State};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, is_exact_time};
@@ -313,7 +313,13 @@ fn search_history(
     let namespace = &pvc.namespace;
     let policy = ObjectKey::new(namespace, &spec.name);
     let history = newer::history(ctx, pvc);
-    let search = repository::search(cache, facts, spec, &history, current, source);
+    let request = Request {
+        policy: Some(&spec.name),
+        repository: facts.restore.spec.repository.as_ref().map(|it| it.name.as_str()),
+        at: spec.as_of,
+        ..Request::default()
+    };
+    let search = repository::search(cache, facts, spec, &history, current, source, &request);
     let searched = &search.repository;
     if let Some(message) = repository::awaited_scan(cache, facts, current, searched) {
         return SourceLookup::Pending(Reason::RepositoryNotReady.into(), message);
@@ -332,7 +338,7 @@ fn search_history(
     let source = search.source;
     let wanted = SnapshotQuery {
         binned: binned.take(MAX_BINNED).collect(),
-        failed: failed_ids(cache, &policy),
+        failed: failed_ids(cache, &policy, &history.entries),
         offset: search.offset,
         as_of: spec.as_of,
         // If the policy was renamed or moved, its old snapshots must prevent an empty volume.
@@ -343,7 +349,10 @@ fn search_history(
     let is_certain = named.is_empty() && Listing::of(&searched.status, namespace).is_complete();
     let policies = cache.policies_of(&cache.queue_of(&searched.key));
     let is_available = |entry: &&Entry| entry.state == State::Available;
+    let (doubts, last_good) = doubt::observe(ctx, facts, &history, request).unwrap_or_default();
     let query = Query {
+        doubts,
+        last_good,
         available: history.entries.iter().filter(is_available).cloned().collect(),
         newer: search.newer.map(|entry| NewerBackup::of(ctx, &entry, namespace)),
         expected: is_certain.then_some(search.outcome),
@@ -380,14 +389,16 @@ fn named_repository(facts: &RestoreFacts) -> Option<RepositoryKey> {
     keys::resolve(facts.restore.spec.repository.as_ref()?, facts.namespace())
 }
 
-/// The shortened IDs of the policy's failed Snapshots that have data, which may be inconsistent.
-fn failed_ids(cache: &Cache, policy: &ObjectKey) -> Vec<String> {
+/// The shortened IDs of the policy's failed Snapshots that have data, and of the misdated `entries`.
+fn failed_ids(cache: &Cache, policy: &ObjectKey, entries: &[Entry]) -> Vec<String> {
     let all = cache.snapshots_of_policy(policy);
     let failed = all
         .iter()
         .filter(|view| view.phase() == Some(SnapshotPhase::Failed));
-    let ids = failed.filter_map(|view| Some(work::short_id(view.snapshot_id()?).to_owned()));
-    ids.take(MAX_FAILED).collect()
+    let misdated = entries.iter().filter(|it| it.backup.flaw == Some(Flaw::Misdated));
+    let ids = failed.filter_map(|view| view.snapshot_id());
+    let ids = ids.chain(misdated.map(|it| &it.backup.id)).take(MAX_FAILED);
+    ids.map(|id| work::short_id(id).to_owned()).collect()
 }
 
 /// Why a Restore does not identify one target of its policy. The message follows the policy's name.
@@ -471,6 +482,7 @@ fn authorize(ctx: &Context, facts: &RestoreFacts, mut query: Query) -> SourceLoo
         return SourceLookup::Pending(Reason::RepositoryNotFound.into(), message);
     }
 
+    query.wanted.now = Some(ctx.clock.now());
     SourceLookup::Query(Box::new(query))
 }
 
