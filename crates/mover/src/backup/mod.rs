@@ -10,12 +10,12 @@ mod repeat;
 mod reread;
 mod unreadable;
 
-use crate::failure::{Failed, failure, failure_of};
+use crate::failure::{Failed, failure};
 use crate::job::post::ResultsClient;
 use crate::job::progress::with_progress;
 use crate::log::log;
 use checked_backup::Reading;
-use holdfast_core::restore::{FileAccess, SKIP_SAFETY_BACKUP, Users};
+use holdfast_core::restore::{FileAccess, Users};
 use holdfast_engine::backup::survey::{Prepare, Survey};
 use holdfast_engine::{
     BackupRequest, EngineError, ErrorClass, Listing, ProgressCounter, Repository, SnapshotInfo, TAG_OMITTED,
@@ -23,7 +23,6 @@ use holdfast_engine::{
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{Failure, FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
-use holdfast_protocol::restore::Rejection;
 use holdfast_protocol::work::{BackupItem, EngineKind, SourceId, short_id};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -184,23 +183,6 @@ impl<'a> Pending<'a> {
 fn common_source(items: &[BackupItem]) -> Option<&SourceId> {
     let source = &items.first()?.source;
     items.iter().all(|item| item.source == *source).then_some(source)
-}
-
-/// Rejects the dry run of a rollback whose safety backup of the directory `root` would fail.
-pub(crate) fn check_safety_backup(
-    repository: &dyn Repository,
-    source: &SourceId,
-    root: &Path,
-) -> Result<(), Failed> {
-    repository.check_safety_backup(source, root).map_err(|error| {
-        if !matches!(error.class(), ErrorClass::Failed | ErrorClass::SourceUnreadable) {
-            return error.into();
-        }
-
-        let cause = failure_of(&error).message;
-        let message = format!("{cause}. {SKIP_SAFETY_BACKUP}");
-        crate::failure::rejected(Rejection::TargetUnsuitable, message)
-    })
 }
 
 /// Lists the items' snapshots after the backup. They are committed, so an error must not fail the backup.

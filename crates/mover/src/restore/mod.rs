@@ -162,9 +162,6 @@ fn plan_files<'a>(
     if item.dry_run {
         ownership::predict(item)?;
     }
-    if item.dry_run && item.check_safety_backup {
-        crate::backup::check_safety_backup(repository, &item.source, to)?;
-    }
 
     let earlier = target.earlier.as_ref();
     let marker = Marker::of(item).placed(earlier)?;
@@ -179,7 +176,7 @@ fn plan_files<'a>(
         .map_err(|error| while_planning(error, repository, snapshot, item))?;
     // The plan comes first, because its rejection can lead to another user.
     if item.dry_run && item.check_safety_backup {
-        preflight::check_readable(to)?;
+        preflight::check_safety_backup(repository, item)?;
     }
     // While the plan exists, the check shares its index and listings.
     if earlier.is_none() {

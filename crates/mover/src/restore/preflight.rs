@@ -1,13 +1,15 @@
 //! Checks, without changing the target, that the repository has the data that a restore needs, and that a rollback can
 //! back up the target first (`docs/design/restores.md#checks-before-writing`).
 
-use crate::failure::{Failed, rejected};
+use crate::failure::{Failed, failure_of, rejected};
 use crate::log::log;
 use crate::permissions::access::{self, Entry};
 use crate::permissions::credentials::{ROOT, current_user};
 use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use holdfast_engine::backup::survey;
-use holdfast_engine::{DataToRead, Repository, SnapshotInfo, TAG_METADATA, is_in_system_directory};
+use holdfast_engine::{
+    DataToRead, ErrorClass, Repository, SnapshotInfo, TAG_METADATA, is_in_system_directory,
+};
 use holdfast_protocol::restore::{DataCheck, Rejection, RestoreItem};
 use rustix::fs::Access;
 use std::os::unix::fs::MetadataExt as _;
@@ -32,27 +34,30 @@ impl TargetState {
     }
 }
 
-/// Rejects a target with an entry that no engine could read in a safety backup, which excludes nothing.
-pub(crate) fn check_readable(to: &Path) -> Result<(), Failed> {
+/// Rejects the dry run of a rollback whose safety backup, which excludes nothing, would fail.
+pub(crate) fn check_safety_backup(repository: &dyn Repository, item: &RestoreItem) -> Result<(), Failed> {
     // `PATH_MAX`, less the `source_dir` of a cluster's UID with its slash, and the final NUL.
     const MAX_PATH_BYTES: usize = 4096 - 52 - 1;
+    let to = Path::new(&item.to);
+    let reject = |why: String| rejected(Rejection::TargetUnsuitable, why + ". " + SKIP_SAFETY_BACKUP);
 
     for Entry { path, metadata } in access::entries_of_any_type(to) {
-        let relative = path.strip_prefix(to).unwrap_or(&path);
+        let name = || survey::display(to, &path);
+        if path.strip_prefix(to).unwrap_or(&path).as_os_str().len() > MAX_PATH_BYTES {
+            return Err(reject(format!("{} is too long to back up: shorten it", name())));
+        }
         // For the file of any other user, a backup tries again as that user.
-        let is_needed = metadata.is_file() && [ROOT, current_user()].contains(&metadata.uid());
-        let problem = if relative.as_os_str().len() > MAX_PATH_BYTES {
-            "its path is too long. Shorten it"
-        } else if is_needed && access::is_denied(&path, Access::READ_OK) {
-            "permission is denied. Make it readable"
-        } else {
-            continue;
-        };
-        let name = survey::display(to, &path);
-        let message = format!("the safety backup could not read {name}: {problem}. {SKIP_SAFETY_BACKUP}");
-        return Err(rejected(Rejection::TargetUnsuitable, message));
+        let has_no_other_reader = metadata.is_file() && [ROOT, current_user()].contains(&metadata.uid());
+        if has_no_other_reader && access::is_denied(&path, Access::READ_OK) {
+            return Err(reject(format!("make {} readable for the safety backup", name())));
+        }
     }
-    Ok(())
+
+    let checked = repository.check_safety_backup(&item.source, to);
+    checked.map_err(|error| match error.class() {
+        ErrorClass::Failed | ErrorClass::SourceUnreadable => reject(failure_of(&error).message),
+        _ => error.into(),
+    })
 }
 
 /// Checks that the snapshot's data can be read, if a restore that fails midway would do harm
