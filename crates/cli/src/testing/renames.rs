@@ -222,9 +222,10 @@ async fn replaced_pvc_that_fills_the_quota_needs_no_approver() {
     .await;
 
     let advice = blocked_backup(&env, "wiki").await;
-    advice.assert_has("you can delete its older Snapshots");
+    let oldest = env.names("snapshots").remove(0);
+    advice.assert_has(&format!("`kubectl delete kopiasnap {oldest} -n shop`"));
     assert!(!advice.text.contains("purge"), "{advice}");
-    env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
+    env.delete(&format!("snapshots/{oldest}"));
     assert_backups_run(&env).await;
 
     recover_namespace(&env).await;
