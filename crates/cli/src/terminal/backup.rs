@@ -173,7 +173,7 @@ fn warn_if_database_changed(snapshot: &Snapshot) {
     transcript::warn(&format!(
         "{} If you do not need this database:\n    {}",
         inconsistency_warning(pvc, &printable(file)),
-        accept.namespace(&snapshot.namespace().unwrap_or_default())
+        accept.namespace(snapshot.namespace().unwrap_or_default())
     ));
 }
 
