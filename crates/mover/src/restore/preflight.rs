@@ -53,11 +53,12 @@ pub(crate) fn check_safety_backup(repository: &dyn Repository, item: &RestoreIte
         }
     }
 
-    let checked = repository.check_safety_backup(&item.source, to);
-    checked.map_err(|error| match error.class() {
-        ErrorClass::Failed | ErrorClass::SourceUnreadable => reject(failure_of(&error).message),
-        _ => error.into(),
-    })
+    match repository.check_safety_backup(&item.source, to) {
+        Err(error) if matches!(error.class(), ErrorClass::Failed | ErrorClass::SourceUnreadable) => {
+            Err(reject(failure_of(&error).message))
+        }
+        result => Ok(result?),
+    }
 }
 
 /// Checks that the snapshot's data can be read, if a restore that fails midway would do harm

@@ -239,7 +239,7 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     }
     match Box::pin(crate::pins::reconcile(ctx, &view)).await? {
         Next::AwaitChange => Box::pin(backup::safety::expire(ctx, &view)).await,
-        next => Ok(next),
+        next @ (Next::After(_) | Next::Failed) => Ok(next),
     }
 }
 
