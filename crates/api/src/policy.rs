@@ -602,7 +602,7 @@ pub struct BackupSize {
     pub accepted: bool,
     /// If the loss was expected, when the exemption ends.
     pub expires_at: Option<Timestamp>,
-    /// Since when an exempt backup has had no Snapshot.
+    /// Since when the backup has had no Snapshot.
     pub missing_since: Option<Timestamp>,
 }
 

@@ -482,8 +482,8 @@ pub struct ResolvedRestore {
     pub application_access: Option<String>,
     /// What the backup did not store although the policy did not exclude it.
     pub omitted: Option<String>,
-    /// A database file that changed while the backup read the live volume, or whose log was excluded, so that the backup may be
-    /// inconsistent.
+    /// A database file or disk image that was in use while the backup read the live volume, or a database whose log the backup
+    /// lacks. The backup may be inconsistent.
     pub changed_database: Option<String>,
     /// The most common owners and groups of the files to restore, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -342,8 +342,8 @@ pub struct Stats {
     /// The first few `.kopiaignore` files whose rules the backup did not apply, comma-separated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unapplied_ignore_files: Option<String>,
-    /// A database file that changed while the backup read the live volume, or whose log was excluded, so that the backup may be
-    /// inconsistent.
+    /// A database file or disk image that was in use while the backup read the live volume, or a database whose log the backup
+    /// lacks. The backup may be inconsistent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_database: Option<String>,
 }

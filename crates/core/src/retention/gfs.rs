@@ -182,9 +182,6 @@ impl serde::Serialize for KeepReason {
 pub struct Retained {
     /// UIDs to annotate and delete, oldest first.
     pub prune: Vec<String>,
-    /// The sorted kept IDs of each group that has prunes. The mover prunes only if these exist in the
-    /// repository.
-    pub justification: BTreeMap<String, Vec<SnapshotId>>,
     /// UIDs kept, newest first.
     pub keep: Vec<String>,
     /// For each UID that is kept, every reason.
@@ -261,19 +258,6 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
         }
     }
     retained.prune.reverse();
-
-    for (group, members) in groups {
-        if members.iter().any(|s| !kept.contains_key(s.uid.as_str())) {
-            let ids: BTreeSet<&SnapshotId> = members
-                .iter()
-                .filter(|s| kept.contains_key(s.uid.as_str()))
-                .map(|s| &s.id)
-                .collect();
-            retained
-                .justification
-                .insert(group.to_owned(), ids.into_iter().cloned().collect());
-        }
-    }
 
     retained.why = kept.into_iter().map(|(uid, why)| (uid.to_owned(), why)).collect();
     retained

@@ -5,6 +5,7 @@
 //! Such a decrease in size is called a *drop*. A drop exempts some of the backups that preceded it. The same record
 //! has the exemptions of the PVC's other losses.
 
+use crate::history::covering;
 use crate::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
 
@@ -182,7 +183,8 @@ impl SizeHistory {
                 .missing_since
                 .is_none_or(|at| now.duration_since(at) < AWAITS_ADOPTION),
             Term::Until(end) if end <= now => {
-                self.expired_through = self.expired_through.max(Some(e.backup.ended_at));
+                // A Snapshot can have the end in whole seconds, and its entry in the recycle bin the exact time.
+                self.expired_through = self.expired_through.max(Some(covering(e.backup.ended_at)));
                 false
             }
             Term::Open | Term::Until(_) => !e.is_over(now),

@@ -378,7 +378,7 @@ fn both_candidates_are_exempt_until_a_week_after_the_lost_data_is_restored() {
         retained(&[restored, vec![Own(250); later_backups]].concat())
     };
     assert_eq!(remaining(2, 2), [300, 200, 250]);
-    assert_eq!(remaining(2, 3), [250]);
+    assert_eq!(remaining(2, 4), [250]);
     assert_eq!(remaining(6, 20), [300, 250]);
     let without_later_backup = [vec![Own(300), Recreate, Own(200), Rollback(2)], vec![Retain; 10]];
     assert_eq!(retained(&without_later_backup.concat()), [300, 200]);

@@ -84,16 +84,18 @@ pub fn view(repository: &RepositoryView, adoptee: &Adoptee<'_>, now: Timestamp) 
             pin: object.spec.pin,
             ..SnapshotSpecView::default()
         },
-        status: Some(recorded(repository, adoptee, None, now)),
+        status: serde_json::from_value(status(repository, adoptee, None, now)).ok(),
     }
 }
 
-fn recorded(
+/// Returns the status as a merge patch.
+#[must_use]
+pub fn status(
     repository: &RepositoryView,
     adoptee: &Adoptee<'_>,
     generation: Option<i64>,
     now: Timestamp,
-) -> SnapshotStatusView {
+) -> Value {
     let listed = adoptee.listed;
     let namespace = adoptee.policy.metadata.namespace.as_deref().unwrap_or_default();
     let pvc = adoptee.policy.spec.pvc_at(namespace, &listed.source.path);
@@ -116,23 +118,12 @@ fn recorded(
         );
     }
 
-    SnapshotStatusView {
+    let status = SnapshotStatusView {
         phase: Some(SnapshotPhase::Succeeded),
         origin: Some(Origin::Adopted),
         conditions: list,
         ..status
-    }
-}
-
-/// Returns the status as a merge patch.
-#[must_use]
-pub fn status(
-    repository: &RepositoryView,
-    adoptee: &Adoptee<'_>,
-    generation: Option<i64>,
-    now: Timestamp,
-) -> Value {
-    let status = recorded(repository, adoptee, generation, now);
+    };
     let message = format!(
         "This backup was found in the repository and adopted by SnapshotPolicy {}, which backs up the \
          same source.",

@@ -7,15 +7,13 @@ use crate::cache::retention::{Input, group_of_entry, sizes_of, stored_sizes, uni
 use crate::repository_state::journal::{Entry, NewEntry};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::names::PRUNED_BY;
-use holdfast_api::policy::{BackupSize, SourceSizes};
+use holdfast_api::policy::SourceSizes;
 use holdfast_core::history::Backup;
 use holdfast_core::retention::shrink::AWAITS_ADOPTION;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use kube::ResourceExt as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How long after its last backup the sizes of a lineage without Snapshots and exemptions are stored.
-const ABSENT_SIZES_RETENTION: SignedDuration = SignedDuration::from_hours(7 * 24);
 /// How many backups of a lineage take all its sizes to the journal. Any further one takes only its own exemption.
 const FULL_COPIES: usize = 4;
 
@@ -40,18 +38,21 @@ pub(super) fn describe(facts: &PolicyFacts, input: &Input) -> Option<String> {
 }
 
 /// The updated `status.retention.sizes`. It keeps the lineages that have lost their Snapshots. If those were deleted with
-/// their schedule, the policy adopts the backups again.
+/// their schedule, the policy adopts the backups again, and if they were pruned, their exemptions must stay expired.
 pub(super) fn sizes(policy: &SnapshotPolicy, input: &Input, now: Timestamp) -> Vec<SourceSizes> {
     let present: BTreeSet<_> = input.backups.iter().map(|backup| &backup.id).collect();
-    let is_recent = |backup: &BackupSize| now.duration_since(backup.ended_at) < ABSENT_SIZES_RETENTION;
-
     let mut absent: Vec<_> = sizes_of(policy).cloned().collect();
     absent.retain_mut(|old| {
-        old.exempt
-            .retain_mut(|e| now.duration_since(*e.missing_since.get_or_insert(now)) < AWAITS_ADOPTION);
-        let mut backups = old.recent.iter().chain(&old.exempt);
-        backups.all(|backup| !present.contains(&backup.id))
-            && (!old.exempt.is_empty() || old.recent.iter().any(is_recent))
+        let backups = old.recent.iter_mut().chain(&mut old.exempt);
+        let since = backups
+            .map(|backup| *backup.missing_since.get_or_insert(now))
+            .max();
+        since.is_some_and(|since| now.duration_since(since) < AWAITS_ADOPTION)
+            && old
+                .recent
+                .iter()
+                .chain(&old.exempt)
+                .all(|backup| !present.contains(&backup.id))
             && !input.sizes.iter().any(|new| new.is_of_lineage_of(old))
     });
     [input.sizes.clone(), absent].concat()

@@ -65,7 +65,6 @@ fn keep_latest_keeps_the_newest_and_prunes_oldest_first() {
     );
     assert_eq!(kept(&retained), ["004", "003"]);
     assert_eq!(retained.prune, ["uid-000", "uid-001", "uid-002"]);
-    assert_eq!(retained.justification["source"], ["id-003", "id-004"]);
 }
 
 #[test]
@@ -96,7 +95,6 @@ fn pinned_snapshots_are_kept() {
     );
     assert_eq!(kept(&retained), ["003", "000"]);
     assert_eq!(retained.prune, ["uid-001", "uid-002"]);
-    assert_eq!(retained.justification["source"], ["id-000", "id-003"]);
 }
 
 #[test]
@@ -111,10 +109,6 @@ fn retention_applies_per_source_and_repository() {
         }),
     );
     assert_eq!(kept(&retained), ["003", "000"]);
-    assert!(
-        !retained.justification.contains_key("other"),
-        "nothing of it is pruned"
-    );
 }
 
 #[test]

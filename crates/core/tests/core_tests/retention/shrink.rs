@@ -123,7 +123,7 @@ fn ever_smaller_drops_all_stay_exempt() {
         source.backup(1, peak);
         source.backup(1, 0);
     }
-    assert_eq!(source.exempt(), [&[1000], &peaks[..]].concat());
+    assert_eq!(source.exempt(), peaks);
 }
 
 /// `kubectl holdfast doctor` reports the backup of 900 bytes as the last good one, so retention must not prune it.
