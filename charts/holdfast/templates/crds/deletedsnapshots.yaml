@@ -208,8 +208,8 @@ spec:
                         type: integer
                       changedDatabase:
                         description: >-
-                          A database file that changed while the backup read the live volume, or whose
-                          log was excluded, so that the backup may be inconsistent.
+                          A database file or disk image that was in use while the backup read the live
+                          volume, or a database whose log the backup lacks. The backup may be inconsistent.
                         nullable: true
                         type: string
                       filesFailed:

@@ -3255,8 +3255,35 @@ spec:
                     items:
                       description: Health of one PVC's backups in one repository.
                       properties:
+                        doubtfulBackup:
+                          description: >-
+                            Newest backup that has the PVC's data, if it is doubtful and the week before it
+                            has no good one.
+                          nullable: true
+                          properties:
+                            dataTime:
+                              description: When the VolumeSnapshot that the backup read was taken.
+                              format: date-time
+                              nullable: true
+                              type: string
+                            sizeBytes:
+                              description: Logical size in bytes.
+                              format: int64
+                              nullable: true
+                              type: integer
+                            snapshot:
+                              description: Name of the Snapshot.
+                              type: string
+                            startTime:
+                              description: Start of the backup.
+                              format: date-time
+                              type: string
+                          required:
+                          - snapshot
+                          - startTime
+                          type: object
                         lastGoodBackup:
-                          description: Newest backup that has the PVC's data.
+                          description: Newest good backup that has the PVC's data.
                           nullable: true
                           properties:
                             dataTime:

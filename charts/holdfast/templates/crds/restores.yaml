@@ -1384,8 +1384,8 @@ spec:
                     type: object
                   changedDatabase:
                     description: >-
-                      A database file that changed while the backup read the live volume, or whose
-                      log was excluded, so that the backup may be inconsistent.
+                      A database file or disk image that was in use while the backup read the live
+                      volume, or a database whose log the backup lacks. The backup may be inconsistent.
                     nullable: true
                     type: string
                   dataTime:
@@ -1458,8 +1458,8 @@ spec:
                     type: array
                   passedOver:
                     description: >-
-                      Names a newer backup that the Restore has passed over, or a backup of another
-                      namespace if none was selected.
+                      Names a newer or a good backup that the Restore has passed over, or a backup of
+                      another namespace if none was selected.
                     nullable: true
                     type: string
                   pinnedAt:

@@ -1827,10 +1827,39 @@ spec:
                     items:
                       description: Health of one PVC's backups in one repository.
                       properties:
+                        doubtfulBackup:
+                          description: >-
+                            Newest backup that has the PVC's data, if it is doubtful and the week before it
+                            has no good one.
+                          nullable: true
+                          properties:
+                            dataTime:
+                              description: >-
+                                When the VolumeSnapshot that the backup read was taken. If unset, the data is
+                                from `startTime`.
+                              format: date-time
+                              nullable: true
+                              type: string
+                            sizeBytes:
+                              description: Logical size in bytes.
+                              format: int64
+                              nullable: true
+                              type: integer
+                            snapshot:
+                              description: Name of the Snapshot.
+                              type: string
+                            startTime:
+                              description: Start of the backup.
+                              format: date-time
+                              type: string
+                          required:
+                          - snapshot
+                          - startTime
+                          type: object
                         lastGoodBackup:
                           description: >-
-                            Newest backup that has the PVC's data. Neither a safety backup nor one that was
-                            taken after an open loss.
+                            Newest good backup that has the PVC's data. Neither a safety backup nor one
+                            that was taken after an open loss.
                           nullable: true
                           properties:
                             dataTime:
@@ -2218,11 +2247,6 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
-                  exemptBackups:
-                    description: IDs of the backups that are kept because their PVC has lost their data.
-                    items:
-                      type: string
-                    type: array
                   lastPruneAt:
                     description: Time of the last prune.
                     format: date-time
@@ -2254,18 +2278,21 @@ spec:
                     type: array
                   sizes:
                     description: >-
-                      Recent backup sizes of each source, from which retention detects that a source
-                      shrank.
+                      Recent backup sizes of each source, and the backups that are kept because it
+                      lost data.
                     items:
                       description: Recent backup sizes of one lineage of a source in one repository.
                       properties:
                         exempt:
                           description: >-
-                            The backups that retention keeps because a later one was much smaller. Some may
+                            The backups that retention keeps because the source lost their data. Some may
                             have no Snapshot.
                           items:
                             description: The size of one backup.
                             properties:
+                              accepted:
+                                description: A user has accepted the loss, so the backup stays until it is deleted.
+                                type: boolean
                               bytes:
                                 description: Logical size in bytes.
                                 format: int64
@@ -2279,11 +2306,21 @@ spec:
                                 description: End of the backup.
                                 format: date-time
                                 type: string
+                              expiresAt:
+                                description: If the loss was expected, when the exemption ends.
+                                format: date-time
+                                nullable: true
+                                type: string
                               id:
                                 description: Snapshot ID in the repository.
                                 type: string
+                              missingSince:
+                                description: Since when the backup has had no Snapshot.
+                                format: date-time
+                                nullable: true
+                                type: string
                               recoveredAt:
-                                description: For an exempt backup, since when later backups have been at least half its size.
+                                description: For an exempt backup, since when the source has had its data back.
                                 format: date-time
                                 nullable: true
                                 type: string
@@ -2293,6 +2330,11 @@ spec:
                             - id
                             type: object
                           type: array
+                        expiredThrough:
+                          description: End of the newest backup whose exemption has expired.
+                          format: date-time
+                          nullable: true
+                          type: string
                         lineage:
                           description: ID of the lineage.
                           type: string
@@ -2302,6 +2344,9 @@ spec:
                           items:
                             description: The size of one backup.
                             properties:
+                              accepted:
+                                description: A user has accepted the loss, so the backup stays until it is deleted.
+                                type: boolean
                               bytes:
                                 description: Logical size in bytes.
                                 format: int64
@@ -2315,11 +2360,21 @@ spec:
                                 description: End of the backup.
                                 format: date-time
                                 type: string
+                              expiresAt:
+                                description: If the loss was expected, when the exemption ends.
+                                format: date-time
+                                nullable: true
+                                type: string
                               id:
                                 description: Snapshot ID in the repository.
                                 type: string
+                              missingSince:
+                                description: Since when the backup has had no Snapshot.
+                                format: date-time
+                                nullable: true
+                                type: string
                               recoveredAt:
-                                description: For an exempt backup, since when later backups have been at least half its size.
+                                description: For an exempt backup, since when the source has had its data back.
                                 format: date-time
                                 nullable: true
                                 type: string

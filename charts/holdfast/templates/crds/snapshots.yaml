@@ -370,11 +370,14 @@ spec:
                     properties:
                       exempt:
                         description: >-
-                          The backups that retention keeps because a later one was much smaller. Some may
+                          The backups that retention keeps because the source lost their data. Some may
                           have no Snapshot.
                         items:
                           description: The size of one backup.
                           properties:
+                            accepted:
+                              description: A user has accepted the loss, so the backup stays until it is deleted.
+                              type: boolean
                             bytes:
                               description: Logical size in bytes.
                               format: int64
@@ -388,11 +391,21 @@ spec:
                               description: End of the backup.
                               format: date-time
                               type: string
+                            expiresAt:
+                              description: If the loss was expected, when the exemption ends.
+                              format: date-time
+                              nullable: true
+                              type: string
                             id:
                               description: Snapshot ID in the repository.
                               type: string
+                            missingSince:
+                              description: Since when the backup has had no Snapshot.
+                              format: date-time
+                              nullable: true
+                              type: string
                             recoveredAt:
-                              description: For an exempt backup, since when later backups have been at least half its size.
+                              description: For an exempt backup, since when the source has had its data back.
                               format: date-time
                               nullable: true
                               type: string
@@ -402,6 +415,11 @@ spec:
                           - id
                           type: object
                         type: array
+                      expiredThrough:
+                        description: End of the newest backup whose exemption has expired.
+                        format: date-time
+                        nullable: true
+                        type: string
                       lineage:
                         description: ID of the lineage.
                         type: string
@@ -411,6 +429,9 @@ spec:
                         items:
                           description: The size of one backup.
                           properties:
+                            accepted:
+                              description: A user has accepted the loss, so the backup stays until it is deleted.
+                              type: boolean
                             bytes:
                               description: Logical size in bytes.
                               format: int64
@@ -424,11 +445,21 @@ spec:
                               description: End of the backup.
                               format: date-time
                               type: string
+                            expiresAt:
+                              description: If the loss was expected, when the exemption ends.
+                              format: date-time
+                              nullable: true
+                              type: string
                             id:
                               description: Snapshot ID in the repository.
                               type: string
+                            missingSince:
+                              description: Since when the backup has had no Snapshot.
+                              format: date-time
+                              nullable: true
+                              type: string
                             recoveredAt:
-                              description: For an exempt backup, since when later backups have been at least half its size.
+                              description: For an exempt backup, since when the source has had its data back.
                               format: date-time
                               nullable: true
                               type: string
@@ -1176,8 +1207,8 @@ spec:
                     type: integer
                   changedDatabase:
                     description: >-
-                      A database file that changed while the backup read the live volume, or whose
-                      log was excluded, so that the backup may be inconsistent.
+                      A database file or disk image that was in use while the backup read the live
+                      volume, or a database whose log the backup lacks. The backup may be inconsistent.
                     nullable: true
                     type: string
                   filesFailed:
