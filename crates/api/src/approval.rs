@@ -74,9 +74,7 @@ impl Approval {
                 "changes the identity, and lets the policy's retention prune any backup that already has the new identity"
             }
             Self::DestinationDeletion => "permanently removes those backups from the destination",
-            Self::SkippedBackups => {
-                "lets the Restore skip those backups, and proceed with older data or with none"
-            }
+            Self::SkippedBackups => "lets the Restore proceed as its message says, without those backups",
         }
     }
 

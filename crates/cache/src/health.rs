@@ -9,7 +9,7 @@ use crate::views::SnapshotView;
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups, UnfinishedRestore, accepted_before};
 use holdfast_api::terminating::TerminatingPvc;
-use holdfast_api::{names, provenance};
+use holdfast_api::{names, provenance, workload};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
 use holdfast_core::history::{Flaw, is_future};
 use jiff::Timestamp;
@@ -24,6 +24,8 @@ pub struct PvcState {
     pub uid: String,
     /// The phase is Bound.
     pub is_bound: bool,
+    /// The PVC names a Restore as its volume populator.
+    pub has_populator: bool,
     /// The volume mode is Block.
     pub is_block: bool,
     pub volume: Volume,
@@ -50,18 +52,17 @@ impl PvcState {
                 .status
                 .as_ref()
                 .is_some_and(|status| status.phase.as_deref() == Some("Bound")),
+            has_populator: workload::populator(pvc).is_some(),
             is_block: pvc.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref()) == Some("Block"),
             volume: Volume {
                 created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
-                size_varies: pvc
-                    .labels()
-                    .get(names::SIZE_VARIES_LABEL)
-                    .map(|value| value == "true"),
+                size_varies: flag(pvc, names::SIZE_VARIES_LABEL),
+                accepts_inconsistency: flag(pvc, names::CONSISTENCY_OPTIONAL_LABEL),
                 provenance: provenance::of(pvc, None),
             },
             accepted_before: accepted_before(&pvc.metadata),
-            needs_no_backups: has_flag(pvc, names::UNPROTECTED_LABEL),
-            accepts_inconsistency: has_flag(pvc, names::CONSISTENCY_OPTIONAL_LABEL),
+            needs_no_backups: flag(pvc, names::UNPROTECTED_LABEL) == Some(true),
+            accepts_inconsistency: flag(pvc, names::CONSISTENCY_OPTIONAL_LABEL) == Some(true),
             unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
             scheduled_backups: ScheduledBackups::of(&pvc.metadata),
             overdue_clocks: RecordedClocks::of(&pvc.metadata),
@@ -83,9 +84,9 @@ impl PvcState {
     }
 }
 
-/// Whether the PVC has the label with the value `true`.
-fn has_flag(pvc: &PersistentVolumeClaim, label: &str) -> bool {
-    pvc.labels().get(label).is_some_and(|value| value == "true")
+/// Whether the label has the value `true`. `None` if the PVC lacks it.
+fn flag(pvc: &PersistentVolumeClaim, label: &str) -> Option<bool> {
+    pvc.labels().get(label).map(|value| value == "true")
 }
 
 /// Evaluates a PVC as if it had no policy. `snapshots` are those whose [`SnapshotView::pvc`] is `key`. A restore that is

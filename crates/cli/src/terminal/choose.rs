@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Result;
 use holdfast_api::restore::ResolvedRestore;
 use holdfast_core::command::Command;
+use holdfast_core::history::choice::DoubtKind;
 use holdfast_core::restore::is_exact_time;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -198,6 +199,12 @@ pub async fn review(
             .flat_map(|proposal| proposal.comparisons.clone())
             .collect(),
     };
+    // Even in a new PVC, an application would start with the inconsistent database.
+    let has_good = question
+        .doubts
+        .iter()
+        .any(|doubt| doubt.kind == DoubtKind::Inconsistent);
+    let asks = request.access == Access::Overwrite || (request.access == Access::Write && has_good);
     let candidates = question.candidates();
 
     let (named, chosen): (Vec<_>, Vec<_>) = proposals
@@ -212,7 +219,7 @@ pub async fn review(
     };
 
     match candidates {
-        Some(candidates) if request.access == Access::Overwrite => {
+        Some(candidates) if asks => {
             let answer = if !request.yes && prompt::is_possible() {
                 ask(&candidates)?
             } else {

@@ -71,6 +71,8 @@ pub struct Volume {
     pub created_at: Timestamp,
     /// Whether a user has accepted every drop in size. `None` if the PVC has no such label.
     pub size_varies: Option<bool>,
+    /// Likewise, whether a user has accepted inconsistent databases.
+    pub accepts_inconsistency: Option<bool>,
     pub provenance: Provenance,
 }
 
@@ -399,18 +401,26 @@ impl History {
         }
     }
 
-    /// The UID of the PVC on which a user has accepted every drop in size. A later PVC of the same name inherits that.
-    fn size_varies(&self) -> Option<&String> {
-        let volume = self.volume.as_ref();
-        let own = volume.map(|volume| &volume.provenance.pvc_uid);
-        match volume.and_then(|volume| volume.size_varies) {
+    /// The UID of the PVC on which a user has accepted every drop in size.
+    #[must_use]
+    pub fn size_varies(&self) -> Option<&String> {
+        self.labelled(|volume| volume.size_varies, |record| &record.size_varies_on)
+    }
+
+    /// The UID of the PVC that has a label. A later PVC of the same name inherits the label through the newest backup.
+    fn labelled(
+        &self,
+        label: fn(&Volume) -> Option<bool>,
+        recorded: fn(&Provenance) -> &Option<String>,
+    ) -> Option<&String> {
+        let own = self.volume.as_ref().map(|volume| &volume.provenance.pvc_uid);
+        match self.volume.as_ref().and_then(label) {
             Some(true) => own,
             Some(false) => None,
-            None => {
-                let recorded = self.newest()?.provenance.as_ref()?.size_varies_on.as_ref();
-                // If this PVC had the label, a user has removed it.
-                recorded.filter(|uid| Some(*uid) != own)
-            }
+            // If this PVC had the label, a user has removed it.
+            None => recorded(self.newest()?.provenance.as_ref()?)
+                .as_ref()
+                .filter(|uid| Some(*uid) != own),
         }
     }
 

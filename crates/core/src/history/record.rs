@@ -30,6 +30,12 @@ impl History {
             lineage: (!is_unknown).then(|| self.current.clone()),
             accepted_before: given_up.accepted_before,
             size_varies_on,
+            inconsistency_accepted_on: self
+                .labelled(
+                    |volume| volume.accepts_inconsistency,
+                    |record| &record.inconsistency_accepted_on,
+                )
+                .cloned(),
             given_up: latest(given_up),
             ..volume.provenance.clone()
         })

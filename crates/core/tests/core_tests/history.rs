@@ -57,8 +57,8 @@ fn new_pvc(day: u8, volume_day: u8, event: Event) -> Volume {
     };
     Volume {
         created_at: at(day),
-        size_varies: None,
         provenance,
+        ..Volume::default()
     }
 }
 

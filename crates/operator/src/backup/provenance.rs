@@ -1,7 +1,7 @@
 //! Collects what a backup records about the origin of its data (`docs/design/history.md#what-is-recorded`).
 
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::SnapshotView;
-use crate::cache::{health::PvcState, keys::ObjectKey};
 use crate::context::{Context, Error};
 use crate::jobs::BackupVolume;
 use crate::{provenance, targets};
@@ -36,15 +36,8 @@ pub async fn record(
     });
 
     let history = provenance::history(ctx, pvc, volume.as_ref(), policy.as_deref());
-    // A later PVC inherits the acceptance. If this PVC had the label, a user has removed it.
-    let earlier = history.newest().and_then(|backup| backup.provenance.clone());
-    let inherited = earlier.and_then(|record| record.inconsistency_accepted_on);
     Ok(history.record_backup().map(|record| {
-        let own = PvcState::of(pvc)
-            .accepts_inconsistency
-            .then(|| record.pvc_uid.clone());
         Provenance {
-            inconsistency_accepted_on: own.or(inherited.filter(|uid| *uid != record.pvc_uid)),
             requested_at: view.metadata.creation_timestamp.as_ref().map(|time| time.0),
             policy_pvcs,
             policy: view.policy().map(|key| key.name),

@@ -149,6 +149,22 @@ async fn rollback_asks_between_a_torn_backup_and_a_recent_good_one() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn restore_of_a_lost_pvc_asks_before_it_takes_a_torn_backup() {
+    let env = protected().await;
+    back_up(&env, "wiki", "db.busy").await;
+    lose_pvc(&env).await;
+
+    let output = env.run("restore wiki --yes").await;
+    assert_eq!(output.code, ASKS, "{output}");
+    let command = offered(&output, "# the last good backup")[0]
+        .split('#')
+        .next()
+        .unwrap();
+    env.ok(command.trim()).await;
+    assert_eq!(files(&env, "data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn good_backup_that_is_over_a_week_older_is_only_named() {
     let env = without_schedule().await;
     let sound = health(&env)["lastGoodBackup"]["snapshot"].take();
@@ -302,6 +318,34 @@ async fn populators_of_one_policy_wait_rather_than_mix_runs() {
         }
         let expected = if is_complete { "friday" } else { "v1" };
         assert_eq!([files(&env, "data"), files(&env, "db")], [expected; 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn populator_that_two_pvcs_share_waits_rather_than_mix_runs() {
+    for (is_complete, is_ordered) in [(true, false), (true, true), (false, false), (false, true)] {
+        let env = two_pvcs(is_complete).await;
+        env.delete("persistentvolumeclaims/db");
+        env.settle().await;
+        populate(&env, "data", json!({}));
+        if is_ordered {
+            // A StatefulSet creates its next PVC once the first one is in use, and may have a backup.
+            env.settle().await;
+            env.run("backup pvc/data").await;
+            env.settle().await;
+        }
+        let source = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": "data" });
+        create_pvc(&env, "db", json!({ "dataSourceRef": source }));
+        env.settle().await;
+
+        if is_complete {
+            assert_eq!([files(&env, "data"), files(&env, "db")], ["friday"; 2]);
+        } else if is_ordered {
+            assert_eq!(ready(&env, "data").0, "BackupInDoubt");
+        } else {
+            answer(&env, "data", true).await;
+            assert_eq!([files(&env, "data"), files(&env, "db")], ["v1"; 2]);
+        }
     }
 }
 

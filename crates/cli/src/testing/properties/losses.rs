@@ -254,6 +254,14 @@ impl World {
                 self.delete(pvc);
                 self.apply_policy().await;
                 populate(&self.env, pvc).await;
+                // After an open loss, a populator takes the newest backup only with an approval.
+                for restore in self.env.list("restores") {
+                    if restore["status"]["approvalToken"].is_string() {
+                        let name = restore["metadata"]["name"].as_str().unwrap();
+                        self.env.run(&format!("approve restore/{name} --yes")).await;
+                        self.env.settle().await;
+                    }
+                }
             }
             Event::Restore(pvc, answer) => {
                 self.delete(pvc);

@@ -8,6 +8,9 @@ use holdfast_core::history::choice::{DoubtKind, choose};
 use holdfast_core::history::{PvcHistory, Request};
 use jiff::SignedDuration;
 
+/// PVCs that are created within this time are restored together.
+const SAME_TIME: SignedDuration = SignedDuration::from_hours(1);
+
 /// Why the Restore must wait for a user, and the sentence about a good backup that is too old for that.
 pub fn observe(
     ctx: &Context,
@@ -22,16 +25,33 @@ pub fn observe(
     // The other PVCs can get backups while this one waits, which must not end the wait.
     request.at = Some(requested_at.max(newest.data_time()));
 
-    let is_filled_too = |pvc: &&str| {
-        let target = ObjectKey::new(facts.namespace(), *pvc);
-        let age = |created_at| requested_at.duration_since(created_at);
-        let created = ctx.cache.pvc(&target).filter(|pvc| pvc.is_bound);
-        created.is_none_or(|pvc| age(pvc.volume.created_at) < SignedDuration::from_hours(1))
-            && (*pvc != history.pvc && !ctx.cache.restores_into(&target).is_empty())
-    };
+    // The policy's other PVCs that are filled at the same time: those that wait, and the backups that the rest have got.
+    let (mut others, mut restored) = (Vec::new(), Vec::new());
     let policy = ctx.cache.policy(&key(request.policy?))?;
-    let others = policy.reported_pvcs().into_iter().filter(is_filled_too);
-    let others: Vec<_> = others.map(|pvc| newer::history(ctx, &key(pvc))).collect();
+    for pvc in policy
+        .reported_pvcs()
+        .into_iter()
+        .filter(|pvc| *pvc != history.pvc)
+    {
+        let target = ObjectKey::new(facts.namespace(), pvc);
+        let state = ctx.cache.pvc(&target);
+        let bound = state.as_ref().filter(|it| it.is_bound).map(|it| &it.volume);
+        if bound.is_some_and(|it| requested_at.duration_since(it.created_at) >= SAME_TIME) {
+            continue;
+        }
+
+        if let Some(done) =
+            bound.and_then(|it| it.provenance.restored.filter(|done| done.at >= it.created_at))
+        {
+            let mut entries = newer::history(ctx, &key(pvc)).entries.into_iter();
+            restored
+                .extend(entries.find(|it| it.started_at().as_second() == done.backup_started_at.as_second()));
+        } else if state.iter().any(|it| it.has_populator && !it.is_bound)
+            || !ctx.cache.restores_into(&target).is_empty()
+        {
+            others.push(newer::history(ctx, &key(pvc)));
+        }
+    }
     let mut all: Vec<_> = others.iter().chain([history]).collect();
     all.retain(|history| !history.entries.is_empty());
     let choice = choose(&all, &request);
@@ -46,11 +66,21 @@ pub fn observe(
         let text = doubt.kind.describe(&pvc.name).filter(|_| is_open);
         questions.extend(text.map(|text| (text, doubt.alternative(&all, &choice.run))));
     }
+    let mut common = choice.run.clone();
+    let mut is_split =
+        all.len() > 1 && (choice.is_mixed || common.get(&history.pvc).is_none_or(|it| it.run != newest.run));
+    if let Some(other) = restored.iter().find(|other| other.run != newest.run) {
+        let own = history
+            .selectable(&request)
+            .into_iter()
+            .find(|it| it.run == other.run);
+        common.extend(own.map(|own| (own.pvc.clone(), own.clone())));
+        is_split = true;
+    }
     // Another tool's backups have no runs.
-    let is_split = choice.is_mixed || choice.run.get(&history.pvc).is_none_or(|it| it.run != newest.run);
-    if is_split && all.len() > 1 && newest.backup.provenance.is_some() {
-        let text = format!("The policy's other PVCs have no backup from the run of {newest}.");
-        questions.push((text, choice.run.clone()));
+    if is_split && newest.backup.provenance.is_some() {
+        let text = format!("The policy's other PVCs do not get their data from the run of {newest}.");
+        questions.push((text, common));
     }
 
     let questions = questions.into_iter().map(|(text, run)| {

@@ -161,12 +161,13 @@ async fn identity_source_and_tags_are_passed_to_mover() {
     );
     assert_eq!(actual["tags"]["why"], "upgrade");
     let metadata: Value = serde_json::from_str(actual["tags"]["kopiur-meta"].as_str().unwrap()).unwrap();
+    let created = fixture.server.get(&snapshot_path("a")).unwrap()["metadata"]["creationTimestamp"].take();
     assert_eq!(
         metadata,
         json!({
             "schema": 1, "src": "explicit", "uid": 65532, "gid": 65532, "pvc": "photos", "name": "a", "run": "u-a",
             "volume": { "name": "photos", "accessModes": [] }, "read": "live",
-            "provenance": r#"{"pvcUid":"claim","volumeUid":"disk","lineage":{"id":"disk","beganAt":"2026-01-01T00:00:00Z"},"policyPvcs":1,"policy":"p","filesDigest":"0b77e48bc46f2f4f"}"#,
+            "provenance": r#"{"pvcUid":"claim","volumeUid":"disk","lineage":{"id":"disk","beganAt":"2026-01-01T00:00:00Z"},"policyPvcs":1,"policy":"p","filesDigest":"0b77e48bc46f2f4f","requestedAt":CREATED}"#.replace("CREATED", &created.to_string()),
         })
     );
     assert_eq!(actual["description"], "before 3.0");
