@@ -88,6 +88,11 @@ impl ProtectedPvcs {
         if moves.iter().any(|found| found.has_same_path) {
             moves.retain(|found| found.has_same_path);
         }
+        // A similar workload is only a guess.
+        let is_recorded = |found: &Move<'_>| self.mounts[&found.former_pvc].workload == found.workload.name;
+        if moves.iter().any(is_recorded) {
+            moves.retain(is_recorded);
+        }
         moves
     }
 }

@@ -7,6 +7,7 @@ mod sizes;
 pub use input::{Facts, Input};
 pub use sizes::{discovered_sizes, sizes_of, stored_sizes};
 
+use crate::Cache;
 use crate::keys::{self, RepositoryKey};
 use crate::views::SnapshotView;
 use holdfast_api::policy::Retention;
@@ -142,4 +143,11 @@ pub fn safety_until(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
 #[must_use]
 pub fn is_recent_safety_backup(view: &SnapshotView, now: Timestamp) -> bool {
     safety_until(view, now).is_some_and(|until| now < until)
+}
+
+/// Whether the Snapshot is a safety backup without a policy or a pin, which the operator prunes after its week.
+#[must_use]
+pub fn expires_by_itself(cache: &Cache, view: &SnapshotView) -> bool {
+    let has_policy = || view.policy().is_some_and(|key| cache.policy(&key).is_some());
+    view.is_safety_backup() && counts(view) && !view.is_kept_by_pin() && !has_policy()
 }

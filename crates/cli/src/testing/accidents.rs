@@ -58,7 +58,7 @@ accidents! {
     deleted_snapshots_without_threshold: "NoBackup",          ["undelete"], "v5";
     deleted_snapshots_during_a_scan:     "NoBackup",          ["undelete"], "v5";
     deleted_snapshots_in_two_waves:      "MassDeletionHeld",  ["undelete"], "v5";
-    move_to_another_pvc:                 "PvcNotProtected",   ["protect"],  "live";
+    move_to_another_pvc:                 "PvcNotProtected",   ["backup", "protect", "rollback"], "v5";
     abandoned_restore:                   "RestoreIncomplete", ["rollback"], "v5";
 
     // Holdfast cannot know what happened, so the first command only inspects.
@@ -344,6 +344,7 @@ impl<'a> PrintedCommand<'a> {
                 assert_eq!(words[0], format!("clusterrepository.{}/nas", names::GROUP));
                 annotate_repository(env, words[1]);
             }
+            "backup" => drop(env.ok(&format!("{verb} {arguments}")).await),
             "restore" => drop(env.ok(&format!("{verb} {arguments} --yes --original-gone")).await),
             _ => drop(env.ok(&format!("{verb} {arguments} --yes")).await),
         }

@@ -89,6 +89,7 @@ async fn safety_backup_of_a_pvc_without_a_policy_expires_after_a_week_unless_it_
 
         env.advance("6d").await;
         assert!(has_snapshot_with(&env, "posts"));
+        assert_eq!(env.run("doctor").await.text.contains("unmanaged"), is_pinned);
         env.advance("25h").await;
         assert_eq!(has_snapshot_with(&env, "posts"), is_pinned);
 

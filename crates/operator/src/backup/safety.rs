@@ -2,7 +2,7 @@
 //! not exist, as during a recovery (`docs/design/recovery.md`). Without a policy, it also ends the backup's week.
 
 use crate::cache::keys::{self, ObjectKey};
-use crate::cache::retention::{counts, ended_at, safety_backup_expiry};
+use crate::cache::retention::{ended_at, expires_by_itself, safety_backup_expiry};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::pod::privileged;
@@ -26,8 +26,7 @@ pub fn rollback_to(view: &SnapshotView) -> Option<&str> {
 
 /// Prunes a safety backup that has no policy, a week after it was taken or undeleted.
 pub async fn expire(ctx: &Context, view: &SnapshotView) -> Result<Next, Error> {
-    let has_policy = view.policy().is_some_and(|key| ctx.cache.policy(&key).is_some());
-    if !view.is_safety_backup() || has_policy || !counts(view) || view.is_kept_by_pin() {
+    if !expires_by_itself(&ctx.cache, view) {
         return Ok(Next::AwaitChange);
     }
 

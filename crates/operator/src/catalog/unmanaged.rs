@@ -86,7 +86,7 @@ pub fn cause(cache: &Cache, view: &SnapshotView) -> Option<UnmanagedCause> {
     Some(match origin {
         // No delete Job deletes the backups of such a cluster, whichever namespace took them.
         _ if is_of_other_cluster => UnmanagedCause::OtherCluster,
-        _ if is_awaited => return None,
+        _ if is_awaited || retention::expires_by_itself(cache, view) => return None,
         Origin::OtherNamespace => UnmanagedCause::OtherNamespace,
         Origin::OtherTool => UnmanagedCause::OtherTool,
         _ if is_retired => UnmanagedCause::PvcRetired,

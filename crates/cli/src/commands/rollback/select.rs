@@ -67,7 +67,8 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
     let to = args.to.as_deref().map(|to| to.trim_start_matches("pvc/"));
     ensure!(
         to.is_none() || pvcs.len() <= 1,
-        "--to takes one PVC's backup: add --pvc with one of {pvcs:?}"
+        "--to takes one PVC's backup: add --pvc with one of {}",
+        pvcs.join(", ")
     );
 
     let request = Request {
