@@ -215,7 +215,7 @@ pub const LOSS_EXPECTED: &str = "kopiur.home-operations.com/loss-expected";
 /// Followed by a namespace, an annotation on a ClusterRepository: [`LOSS_ACCEPTED`] for every PVC of that namespace.
 pub const NAMESPACE_LOSS_ACCEPTED_PREFIX: &str = "loss-accepted.kopiur.home-operations.com/";
 /// Label on a PVC: `"true"` means that a much smaller backup is no error. Later PVCs of that name inherit it, unless they
-/// have another value. On a Snapshot, the value is the UID of the PVC, whose next backup has yet to record the label.
+/// have another value. On a Snapshot, the UID of the PVC that has the label since that backup, or empty if none has.
 pub const SIZE_VARIES_LABEL: &str = "kopiur.home-operations.com/size-varies";
 
 /// The key and value of the annotation that keeps Argo CD from deleting an object.

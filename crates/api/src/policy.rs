@@ -569,7 +569,7 @@ pub struct SourceSizes {
     /// The backups that retention keeps because the source lost their data. Some may have no Snapshot.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exempt: Vec<BackupSize>,
-    /// End of the newest backup whose exemption has expired.
+    /// End of the newest backup whose exemption has expired, or that was deleted after its loss was accepted.
     pub expired_through: Option<Timestamp>,
 }
 

@@ -143,12 +143,13 @@ pub fn is_namesake(other: &SnapshotPolicy, policy: &ObjectKey, pvc: &str) -> boo
 }
 
 impl SnapshotView {
-    /// The value of `status.provenance`, if it is valid.
+    /// The value of `status.provenance`, if it is valid, with the later change that [`names::SIZE_VARIES_LABEL`] shows.
     #[must_use]
     pub fn provenance(&self) -> Option<Provenance> {
         let mut record = Provenance::parse(self.status.as_ref()?.provenance.as_ref()?)?;
-        let label = self.label(names::SIZE_VARIES_LABEL).filter(|uid| is_uid(uid));
-        record.size_varies_on = label.map(str::to_owned).or(record.size_varies_on);
+        if let Some(uid) = self.label(names::SIZE_VARIES_LABEL) {
+            record.size_varies_on = is_uid(uid).then(|| uid.to_owned());
+        }
         Some(record)
     }
 

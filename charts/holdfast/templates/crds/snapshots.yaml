@@ -416,7 +416,9 @@ spec:
                           type: object
                         type: array
                       expiredThrough:
-                        description: End of the newest backup whose exemption has expired.
+                        description: >-
+                          End of the newest backup whose exemption has expired, or that was deleted after
+                          its loss was accepted.
                         format: date-time
                         nullable: true
                         type: string

@@ -27,16 +27,6 @@ pub struct RetentionOutcome {
     pub kept_by: BTreeSet<KeepReason>,
 }
 
-impl RetentionOutcome {
-    /// The [short names](short_name) of what keeps the Snapshot.
-    pub fn reasons(&self) -> Vec<String> {
-        self.kept_by
-            .iter()
-            .map(|reason| short_name(reason.word()))
-            .collect()
-    }
-}
-
 /// A rule as `protect --keep` spells it: `daily` for `keepDaily`. The name of an exemption is unchanged.
 pub fn short_name(rule: &str) -> String {
     rule.strip_prefix("keep")

@@ -9,12 +9,13 @@ use holdfast_api::{ClusterRepository, Snapshot, SnapshotPolicy, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
+use holdfast_core::retention::KeepReason;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{Resource as _, ResourceExt as _};
 use tokio::time::Instant;
 
-use crate::backups::{snapshots, unmanaged};
+use crate::backups::{retention, snapshots, unmanaged};
 use crate::client::any_object::AnyObject;
 use crate::client::arguments;
 use crate::client::clock;
@@ -318,7 +319,11 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
 
     // The operator keeps the backups of an accepted loss for good, unless it has already seen this label.
     let always = match &observed.pvc {
-        Some(pvc) if args.always => accept_always(connection, &observed, pvc).await?,
+        Some(pvc) if args.always => {
+            let effect = "may vary in size. A much smaller backup is no longer an error, and the backups from before a \
+                          loss stay for only 30 days";
+            label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?
+        }
         Some(_) | None => String::new(),
     };
 
@@ -361,28 +366,6 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     } else {
         Ok(text)
     }
-}
-
-/// Also labels the newest Snapshot, because the PVC may be deleted before a backup has recorded its label.
-async fn accept_always(
-    connection: &Connection,
-    observed: &Observed,
-    pvc: &PersistentVolumeClaim,
-) -> Result<String> {
-    let effect = "may vary in size. A much smaller backup is no longer an error, and the backups from before a loss \
-                  stay for only 30 days";
-    let text = label(connection, pvc, names::SIZE_VARIES_LABEL, effect).await?;
-
-    let usable = observed.backups().filter(|backup| snapshots::is_usable(backup));
-    if let Some(newest) = usable.max_by_key(|backup| snapshots::started(backup)) {
-        let patch = MergePatch::of(newest, |newest| {
-            newest
-                .labels_mut()
-                .insert(names::SIZE_VARIES_LABEL.to_owned(), pvc.uid().unwrap_or_default());
-        });
-        objects::patch::<Snapshot>(connection, &newest.name_any(), &patch, RequestMode::Persist).await?;
-    }
-    Ok(text)
 }
 
 /// Ends the warning about a changed database, also for later backups. A label on the PVC outlasts its policy.
@@ -488,16 +471,28 @@ async fn describe_remains(connection: &Connection, before: &Observed) -> Result<
     // Retention exempts the last backup before an accepted loss.
     let exempt = before.health.iter().filter_map(|health| health.best_backup());
     if let Some(last) = exempt.max_by_key(|backup| backup.start_time)
-        && now.backups().any(|backup| {
-            backup.name_any() == last.snapshot
-                && snapshots::policy(backup).is_some()
-                && unmanaged::cause(backup).is_none()
-        })
+        && let Some(backup) = now.backups().find(|backup| backup.name_any() == last.snapshot)
+        && let Some(policy) = now
+            .inventory
+            .iter::<SnapshotPolicy>()
+            .find(|it| it.metadata.name.as_deref() == snapshots::policy(backup))
+        && unmanaged::cause(backup).is_none()
     {
-        text += &format!(
-            "That data still uses storage and quota. Once you no longer need it:\n    kubectl delete kopiasnap/{} -n {}\n",
-            last.snapshot, now.key.namespace
-        );
+        let outcomes = retention::preview(policy, now.backups(), &now.inventory.pvcs, clock::now());
+        let mut own = outcomes
+            .iter()
+            .filter(|outcome| outcome.snapshot == last.snapshot);
+        let object = format!("kopiasnap/{} -n {}", last.snapshot, now.key.namespace);
+        text += &if own.any(|outcome| outcome.kept_by.contains(&KeepReason::ExpectedLoss)) {
+            format!(
+                "Because of --always, retention keeps that backup for only 30 days. To keep it:\n    \
+                 kubectl patch {object} --type merge -p '{{\"spec\":{{\"pin\":true}}}}'\n"
+            )
+        } else {
+            format!(
+                "That data still uses storage and quota. Once you no longer need it:\n    kubectl delete {object}\n"
+            )
+        };
     }
     Ok(text)
 }

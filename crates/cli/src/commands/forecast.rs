@@ -109,7 +109,11 @@ fn render(target: &SelectedPolicy, mut outcomes: Vec<RetentionOutcome>, output: 
     }
 
     let rows = outcomes.into_iter().map(|outcome| {
-        let reasons = outcome.reasons();
+        let reasons: Vec<_> = outcome
+            .kept_by
+            .iter()
+            .map(|why| retention::short_name(why.word()))
+            .collect();
         let verdict = if outcome.kept_by.is_empty() {
             "pruned"
         } else {

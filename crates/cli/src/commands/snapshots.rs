@@ -103,7 +103,11 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let rows = all.iter().map(|snapshot| row(snapshot, &lost, &kept)).collect();
     let name = wanted.map(|wanted| wanted.policy);
     let names_policy = args.policy.is_some() && all.iter().any(|snapshot| taken_by(snapshot) != name);
-    Ok(table(rows, args, names_policy))
+    let has_exemption = kept
+        .values()
+        .flatten()
+        .any(|why| why.is_loss() || *why == KeepReason::LastGood);
+    Ok(table(rows, args, names_policy, has_exemption))
 }
 
 /// Keeps the Snapshots of the policy that `argument` names, and the histories of the PVCs that it selects. Returns that
@@ -175,11 +179,14 @@ fn columns(args: &Args, time: TimeColumn) -> [Column; 14] {
 }
 
 /// The table with start times or, if that does not fit, with ages. With `names_policy`, it never omits that column.
-fn table(rows: Vec<[String; 14]>, args: &Args, names_policy: bool) -> String {
+/// With `has_exemption`, it omits `KEPT BY` last, because the rules do not explain the list.
+fn table(rows: Vec<[String; 14]>, args: &Args, names_policy: bool, has_exemption: bool) -> String {
     let wide = args.output == Output::Wide;
     let mut optional = vec!["ID", "DURATION"];
+    optional.extend((!has_exemption).then_some("KEPT BY"));
+    let without_size = [&optional[..], &["SIZE"]].concat();
     optional.extend((!names_policy).then_some("POLICY"));
-    for optional in [&["ID", "DURATION", "SIZE"][..], &optional[..]] {
+    for optional in [&without_size, &optional] {
         let text = fitted_table(columns(args, TimeColumn::Started), optional, wide, rows.clone());
         if wide || output::fits(&text) {
             return text;
@@ -191,25 +198,22 @@ fn table(rows: Vec<[String; 14]>, args: &Args, names_policy: bool) -> String {
     fitted_table(columns(args, TimeColumn::Age), &optional, wide, rows)
 }
 
+type KeptBy = BTreeMap<ObjectKey, Vec<KeepReason>>;
+
 /// Why retention keeps each Snapshot. Only the wide table has room for more than one reason: the pin or exemption, or
 /// else the shortest rule.
-fn kept_by(
-    all: &[Snapshot],
-    pvcs: &[PersistentVolumeClaim],
-    live: &LiveObjects,
-    output: Output,
-) -> BTreeMap<ObjectKey, String> {
+fn kept_by(all: &[Snapshot], pvcs: &[PersistentVolumeClaim], live: &LiveObjects, output: Output) -> KeptBy {
     let mut kept = BTreeMap::new();
     for snapshots in all.chunk_by(|a, b| a.metadata.namespace == b.metadata.namespace) {
         let namespace = snapshots[0].namespace().unwrap_or_default();
         for policy in live.policies(&namespace) {
             for outcome in retention::preview(policy, snapshots, pvcs, clock::now()) {
-                let mut reasons = outcome.reasons();
+                let mut reasons = outcome.kept_by.into_iter().collect::<Vec<_>>();
                 if output != Output::Wide {
-                    let exemption = outcome.kept_by.iter().position(|why| *why >= KeepReason::Pinned);
-                    reasons = reasons.into_iter().skip(exemption.unwrap_or(0)).take(1).collect();
+                    reasons.sort_by_key(|why| *why < KeepReason::Pinned);
+                    reasons.truncate(1);
                 }
-                kept.insert(ObjectKey::new(&namespace, outcome.snapshot), reasons.join(","));
+                kept.insert(ObjectKey::new(&namespace, outcome.snapshot), reasons);
             }
         }
     }
@@ -301,10 +305,18 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     state
 }
 
-fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &BTreeMap<ObjectKey, String>) -> [String; 14] {
+fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy) -> [String; 14] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
+    let reasons = kept
+        .get(&ObjectKey::of(snapshot))
+        .into_iter()
+        .flatten()
+        .map(|why| why.word());
+    let reasons = reasons
+        .chain(status.unmanaged.map(|_| "unmanaged"))
+        .map(retention::short_name);
 
     [
         cell(snapshot.namespace()),
@@ -316,12 +328,7 @@ fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &BTreeMap<ObjectKe
         cell(data_time(snapshot).map(|time| span(clock::now().duration_since(time)))),
         cell(display.duration),
         cell(display.size),
-        cell(
-            kept.get(&ObjectKey::of(snapshot))
-                .map(String::as_str)
-                .filter(|why| !why.is_empty())
-                .or(status.unmanaged.map(|_| "unmanaged")),
-        ),
+        cell(reasons.reduce(|all, next| format!("{all},{next}"))),
         cell(display.id),
         cell(status.stats.and_then(|stats| stats.bytes_new).map(bytes)),
         cell(repository(snapshot)),

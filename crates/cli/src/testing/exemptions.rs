@@ -1,5 +1,6 @@
 //! Tests for how long retention keeps the backups from before a loss (`docs/design/history.md#retention`).
 
+use holdfast_api::names::SIZE_VARIES_LABEL;
 use serde_json::json;
 
 use super::cleanup::wait;
@@ -58,9 +59,10 @@ async fn always_keeps_its_losses_for_thirty_days_and_outlasts_the_pvc() {
     let mut app = app().await;
     app.back_up("v1", KIB).await;
     app.env.ok("accept pvc/data --always").await.assert_has("30 days");
+    app.env.settle().await;
     app.recreate_pvc().await;
     assert!(app.reports("PvcRecreated").await);
-    accept(&app, "").await;
+    app.env.ok("accept pvc/data").await.assert_has("for only 30 days");
     app.back_up("v2", MIB).await;
     app.back_up("v3", KIB).await;
     assert!(!app.reports("SourceShrank").await);
@@ -77,6 +79,54 @@ async fn always_keeps_its_losses_for_thirty_days_and_outlasts_the_pvc() {
     for file in ["v5", "v6"] {
         app.back_up(file, KIB).await;
         assert_eq!(app.managed(), file);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn undoing_always_keeps_the_backups_although_the_pvc_is_recreated_at_once() {
+    let app = app().await;
+    app.back_up("v1", KIB).await;
+    accept(&app, "--always").await;
+    app.back_up("v2", KIB).await;
+    app.env.put(
+        PVC,
+        json!({ "metadata": { "labels": { SIZE_VARIES_LABEL: null } } }),
+    );
+    app.env.settle().await;
+
+    app.recreate_pvc().await;
+    app.back_up("v3", KIB).await;
+    assert_eq!(kept_by(&app).await, ["acceptedLoss", "earlierData", "latest"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn loss_that_is_accepted_during_a_suspension_never_becomes_expected() {
+    let app = app().await;
+    app.back_up("v1", KIB).await;
+    app.env.ok("suspend policy/wiki").await;
+    accept(&app, "").await;
+    accept(&app, "--always").await;
+    app.env.ok("resume policy/wiki").await;
+    assert_eq!(kept_by(&app).await, ["acceptedLoss", "latest"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleting_the_backup_of_an_accepted_loss_exempts_no_earlier_one() {
+    for is_recreated in [true, false] {
+        let mut app = app().await;
+        app.edit_rules(latest(3)).await;
+        app.back_up("v1", 4 * MIB).await;
+        if is_recreated {
+            app.recreate_pvc().await;
+        }
+        app.back_up("v2", KIB).await;
+        accept(&app, "").await;
+
+        app.env.delete(&app.snapshot("v1").unwrap());
+        for file in ["v3", "v4"] {
+            app.back_up(file, KIB).await;
+        }
+        assert_eq!(app.managed(), "v2 v3 v4");
     }
 }
 

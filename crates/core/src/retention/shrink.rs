@@ -101,7 +101,7 @@ pub struct SizeHistory {
     /// The backups that retention must keep. The list can include a backup that has no Snapshot object. Retention keeps
     /// that backup once it is adopted or undeleted.
     pub exempt: Vec<Exemption>,
-    /// The end of the newest backup whose time as an expected loss is up. No earlier backup takes its place.
+    /// The end of the newest backup whose exemption has expired, or that a user has accepted and deleted. No earlier backup takes its place.
     pub expired_through: Option<Timestamp>,
 }
 
@@ -161,6 +161,21 @@ impl SizeHistory {
         term_of: impl Fn(&Backup) -> Term,
         now: Timestamp,
     ) {
+        for e in self
+            .exempt
+            .extract_if(.., |e| matches!(e.term, Term::Until(end) if end <= now))
+        {
+            // A Snapshot can have the end in whole seconds, and its entry in the recycle bin the exact time.
+            self.expired_through = self.expired_through.max(Some(covering(e.backup.ended_at)));
+        }
+        // A user who deletes the backup of an accepted loss needs no earlier one either.
+        for e in self
+            .exempt
+            .iter()
+            .filter(|e| e.term == Term::Accepted && !exists(&e.backup.id))
+        {
+            self.expired_through = self.expired_through.max(Some(covering(e.backup.ended_at)));
+        }
         for backup in lost {
             if Some(backup.ended_at) > self.expired_through || term_of(backup) == Term::Open {
                 self.exempt(backup);
@@ -169,8 +184,8 @@ impl SizeHistory {
 
         for e in &mut self.exempt {
             e.term = match (e.term, term_of(&e.backup)) {
-                (Term::Accepted, _) | (Term::Until(_), Term::Accepted | Term::Until(_)) => e.term,
-                (Term::Open, term) | (Term::Until(_), term @ Term::Open) => term,
+                (Term::Accepted, _) | (Term::Until(_), Term::Until(_)) => e.term,
+                (Term::Open | Term::Until(_), term) => term,
             };
             if e.dropped_after.is_none() {
                 e.recovered_at = (!e.backup.is_among(lost)).then(|| e.recovered_at.unwrap_or(now));
@@ -182,11 +197,6 @@ impl SizeHistory {
             Term::Accepted => e
                 .missing_since
                 .is_none_or(|at| now.duration_since(at) < AWAITS_ADOPTION),
-            Term::Until(end) if end <= now => {
-                // A Snapshot can have the end in whole seconds, and its entry in the recycle bin the exact time.
-                self.expired_through = self.expired_through.max(Some(covering(e.backup.ended_at)));
-                false
-            }
             Term::Open | Term::Until(_) => !e.is_over(now),
         });
     }
@@ -244,7 +254,8 @@ impl SizeHistory {
         self.exempt_for_drop(last, last);
     }
 
-    /// Exempts the largest existing one of the [`much_larger`] backups, if those that their drop exempts were deleted.
+    /// Exempts the largest existing one of the [`much_larger`] backups, if those that their drop exempts were deleted before
+    /// a user accepted it.
     fn exempt_substitute(&mut self, larger: &[&Backup], existing: &[Backup]) {
         let present = larger.iter().filter(|backup| backup.is_among(existing));
         if present
@@ -254,7 +265,11 @@ impl SizeHistory {
             return;
         }
 
-        if let Some((substitute, last)) = present.max_by_key(|backup| backup.bytes).zip(larger.last()) {
+        if let Some((substitute, last)) = present.max_by_key(|backup| backup.bytes).zip(larger.last())
+            && self
+                .position(last)
+                .is_none_or(|index| self.exempt[index].term != Term::Accepted)
+        {
             self.exempt_for_drop(substitute, last);
         }
     }

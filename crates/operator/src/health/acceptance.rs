@@ -121,6 +121,25 @@ pub async fn copy(
     Ok(Some(value))
 }
 
+/// Shows on the PVC's newest Snapshot that a user has set or removed [`names::SIZE_VARIES_LABEL`]. The PVC may be
+/// re-created before a backup has recorded that.
+pub async fn copy_label(ctx: &Context, pvc: &Pvc, facts: &Facts, now: Timestamp) -> Result<(), Error> {
+    let history = facts.history(now);
+    let wanted = history.size_varies();
+    if let Some(newest) = history.newest()
+        && newest
+            .provenance
+            .iter()
+            .any(|record| record.size_varies_on.as_ref() != wanted)
+        && let Some(view) = pvc.snapshots.iter().find(|view| view.name_any() == newest.name)
+    {
+        let patch =
+            json!({ "metadata": { "labels": { names::SIZE_VARIES_LABEL: wanted.map_or("", |uid| uid) } } });
+        ctx.writer.update(&**view, patch).await?;
+    }
+    Ok(())
+}
+
 /// The StatefulSets of each namespace, which are listed when they are first needed.
 #[derive(Default)]
 pub struct StatefulSets(HashMap<String, Vec<StatefulSet>>);

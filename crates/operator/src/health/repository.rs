@@ -184,7 +184,10 @@ impl Tracker {
             Ok(()) => acceptance::copy(ctx, &pvc, &facts, coverage, facts.accepted_before > by_user).await,
             Err(error) => Err(error),
         };
-        let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last())).await;
+        let labelled = Box::pin(acceptance::copy_label(ctx, &pvc, &facts, now)).await;
+        let identified = Box::pin(provenance::identify_volume(ctx, &key, facts.backups.last()))
+            .await
+            .and(labelled);
 
         self.problems.remove(&key);
         self.rechecks.remove(&key);

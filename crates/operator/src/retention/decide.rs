@@ -245,6 +245,10 @@ pub fn decide(facts: &PolicyFacts, now: Timestamp) -> PolicyDecision {
         decision.message = message;
     }
     if paused {
+        // A loss that a user accepts meanwhile must be stored before `accept --always` can make it an expected one.
+        if !is_adopting(policy) {
+            decision.sizes = exempt::sizes(policy, &input(facts, now), now);
+        }
         return decision;
     }
 
@@ -279,6 +283,14 @@ fn inactive(policy: &SnapshotPolicy) -> Option<(Reason, String)> {
     None
 }
 
+fn input(facts: &PolicyFacts, now: Timestamp) -> Input {
+    let known = Facts {
+        pruned: exempt::returnable(facts, now),
+        ..Facts::of(&facts.policy, &facts.snapshots)
+    };
+    Input::new(known, |pvc| facts.volumes.get(pvc).cloned(), now)
+}
+
 fn plan_prunes(
     facts: &PolicyFacts,
     active: &[&Arc<SnapshotView>],
@@ -292,11 +304,7 @@ fn plan_prunes(
         return;
     }
 
-    let known = Facts {
-        pruned: exempt::returnable(facts, now),
-        ..Facts::of(&facts.policy, &facts.snapshots)
-    };
-    let input = Input::new(known, |pvc| facts.volumes.get(pvc).cloned(), now);
+    let input = input(facts, now);
     decision.sizes = exempt::sizes(&facts.policy, &input, now);
     decision.shrank = exempt::describe(facts, &input);
 

@@ -184,7 +184,7 @@ impl Cluster {
     async fn scan(&self, found: &[(i64, u64)]) {
         let listed = |(n, bytes): &(i64, u64)| {
             json!({
-                "snapshotId": format!("id-s{n}"), "startTime": ago(60 - n), "sizeBytes": 9_000, "storedBytes": bytes, "cluster": "cluster",
+                "snapshotId": format!("id-s{n}"), "startTime": ago(60 - n), "sizeBytes": 900, "storedBytes": bytes, "cluster": "cluster",
                 "snapshotUid": format!("u-s{n}"),
                 "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
             })
