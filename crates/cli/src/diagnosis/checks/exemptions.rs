@@ -1,5 +1,6 @@
 //! Warns when a PVC's losses have left many backups that retention never prunes (`docs/design/history.md#retention`).
 
+use holdfast_cache::retention::sizes_of;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::KeepReason::{AcceptedLoss, EarlierData};
@@ -16,6 +17,11 @@ const OF_ONE_LOSS: usize = 3;
 
 pub fn finding(index: &Index<'_>, volume: &Volume<'_>, now: Timestamp) -> Option<Finding> {
     let (pvc, policy) = (volume.pvc(), volume.policy?);
+    // Evaluating retention for every PVC would slow down `doctor -A`.
+    sizes_of(policy)
+        .flat_map(|sizes| &sizes.exempt)
+        .nth(OF_ONE_LOSS)?;
+
     let backups = index.backups_of(&pvc).iter().copied();
     let backups = backups.filter(|backup| snapshots::repository(backup) == Some(&volume.health.repository));
     let mut exempt = retention::preview(policy, backups, &index.inventory.pvcs, now);
