@@ -69,6 +69,7 @@ const RESTORE_LAYERS: &[&str] = &[
     "select::access",
     "select::approval",
     "select::newer",
+    "select::doubt",
     "select::repository",
     "select::source",
     "select",
