@@ -15,7 +15,7 @@ use crate::client::connect::{self, Connection};
 use crate::client::failure::{Code, failure};
 use crate::client::objects::Scope;
 use crate::client::text::printable;
-use crate::diagnosis::inventory::Inventory;
+use crate::diagnosis::inventory::{INCOMPLETE_LIST, Inventory};
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::{Finding, Risk, Severity, Step, checks, health, manifests, unmanaged};
 use crate::terminal::findings::{MAX_NAMES, affected, by_reason, count, headline, summary};
@@ -63,7 +63,7 @@ impl Diagnosis {
     /// A loss may show only once the operator has listed the backups and evaluated the PVCs.
     fn failure(&self) -> Option<(Code, &str)> {
         let mut notes = self.notes.iter();
-        let is_behind = notes.any(|note| note.starts_with("Not checked: whether repository"))
+        let is_behind = notes.any(|note| note.starts_with(INCOMPLETE_LIST))
             || self.findings.iter().any(|f| f.reason.is(Reason::NotReconciled));
         if self.findings.iter().any(|f| f.severity == Severity::Error) {
             return Some((Code::Unhealthy, "some problems need attention"));

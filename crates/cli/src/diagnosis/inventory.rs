@@ -49,6 +49,8 @@ use crate::workloads::volumes::ReleasedVolumes;
 
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
+/// The start of the note about a repository whose list is incomplete, which changes the exit code of `doctor`.
+pub const INCOMPLETE_LIST: &str = "Not checked: whether repository";
 /// How long a report says that a PVC or a replicated repository started empty.
 pub const EMPTY_START_NOTICE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
@@ -408,7 +410,7 @@ impl Inventory {
         for (name, listing) in incomplete {
             self.notes.extend(listing.cause().map(|cause| {
                 printable(&format!(
-                    "Not checked: whether repository {name} has backups of lost data. {cause}"
+                    "{INCOMPLETE_LIST} {name} has backups of lost data. {cause}"
                 ))
             }));
         }
