@@ -287,12 +287,12 @@ async fn recovery_restores_the_other_applications_and_asks_once_for_the_pvcs_of_
     env.ok("rollback wiki --yes").await;
     assert_eq!([files(&env, "data"), files(&env, "index")], ["v1", "v1"]);
 
-    // No backup has followed, so the loss is open again, and the populators of both PVCs wait.
-    for pvc in ["data", "index"] {
-        env.delete(&format!("persistentvolumeclaims/{pvc}"));
-        populate(&env, pvc).await;
-        approve_populator(&env).await;
-    }
+    // No backup has followed, so the loss is open again, and the first populator waits. The second joins its run.
+    env.delete(DATA);
+    populate(&env, "data").await;
+    approve_populator(&env).await;
+    env.delete("persistentvolumeclaims/index");
+    populate(&env, "index").await;
     assert_eq!([files(&env, "data"), files(&env, "index")], ["fresh", "v2"]);
     env.run("doctor").await.assert_has("PvcRecreated");
 }
