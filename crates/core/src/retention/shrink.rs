@@ -101,7 +101,8 @@ pub struct SizeHistory {
     /// The backups that retention must keep. The list can include a backup that has no Snapshot object. Retention keeps
     /// that backup once it is adopted or undeleted.
     pub exempt: Vec<Exemption>,
-    /// The end of the newest backup whose exemption has expired, or that a user has accepted and deleted. No earlier backup takes its place.
+    /// The end of the newest backup whose exemption has expired, or that a user has accepted and deleted. No
+    /// earlier backup takes its place.
     pub expired_through: Option<Timestamp>,
 }
 
