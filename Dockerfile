@@ -2,7 +2,7 @@
 # clusters, `cargo xtask deploy` builds images without a container engine.
 
 # The workflows also use this stage, to run the tests and to build the plugin.
-FROM docker.io/library/rust:1.95-bookworm AS toolchain
+FROM docker.io/library/rust:1.100-bookworm AS toolchain
 
 FROM toolchain AS build
 WORKDIR /holdfast

@@ -27,7 +27,7 @@ jobs:
           cluster_name: kind
           version: v0.30.0
           kubectl_version: v1.34.0
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - name: Follow the installation guide
         run: cargo run --locked --bin follow-docs -- install
       - name: Follow the README, with a temporary S3 server

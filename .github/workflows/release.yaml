@@ -50,7 +50,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: rustup default 1.95 && rustup target add x86_64-apple-darwin
+      - run: rustup default 1.100 && rustup target add x86_64-apple-darwin
       - name: Build and package the plugin
         run: |
           mkdir dist plugin
@@ -88,7 +88,7 @@ jobs:
         with:
           pattern: "!logs-*"
           path: builds
-      - run: rustup default 1.95
+      - run: rustup default 1.100
       - name: Merge the builds and write the krew manifest
         run: cargo xtask dist --merge builds --download-url "$DOWNLOAD_URL"
       - name: Push multi-architecture images and the chart

@@ -24,7 +24,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26"
+          go-version: "1.27"
           cache-dependency-path: dev/csi/go.sum
       - uses: mamba-org/setup-micromamba@v2
       # The local cluster needs root, cgroups and loop devices.

@@ -1,6 +1,6 @@
 module holdfast.local/containerd
 
-go 1.26.0
+go 1.27.0
 
 require github.com/containerd/containerd/v2 v2.2.9
 

@@ -1,6 +1,6 @@
 module holdfast.local/kro
 
-go 1.26.0
+go 1.27.0
 
 require github.com/kubernetes-sigs/kro v0.9.3
 

@@ -1,6 +1,6 @@
 module holdfast.local/local-path
 
-go 1.26.3
+go 1.27.0
 
 require github.com/rancher/local-path-provisioner v0.0.37
 

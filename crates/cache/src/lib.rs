@@ -31,7 +31,7 @@ use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
 use kube::ResourceExt as _;
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{RecursiveRwLock, RecursiveRwLockReadGuard};
 use state::State;
 pub use state::{Change, Kind, NamespaceView, Observed, PvcView, is_excluded};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -72,7 +72,8 @@ pub struct SelectedPvc {
 /// The cached objects and their indexes. Readers hold the lock briefly and receive `Arc`s.
 #[derive(Default)]
 pub struct Cache {
-    state: RwLock<State>,
+    /// A plain lock would deadlock if a reader nested a second read behind a waiting writer.
+    state: RecursiveRwLock<State>,
     /// See [`Self::reads`].
     policy_reads: AtomicUsize,
 }
@@ -106,9 +107,8 @@ impl Cache {
         Arc::new(Self::default())
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, State> {
-        // A plain read lock would deadlock if a reader nested a second read behind a waiting writer.
-        self.state.read_recursive()
+    fn read(&self) -> RecursiveRwLockReadGuard<'_, State> {
+        self.state.read()
     }
 
     /// Applies a watch event and returns the keys to reconcile.

@@ -121,7 +121,7 @@ impl LocalCache {
         let take = |room: u64| room.checked_sub(bytes);
         !path.exists()
             && room
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, take)
                 .is_ok()
     }
 

@@ -6,7 +6,8 @@
 use super::cron::{self, ScheduleError};
 use crate::hash::fnv1a;
 use croner::{Cron, CronComponent};
-use jiff::{SignedDuration, Timestamp, tz::TimeZone, tz::TimeZoneDatabase};
+use jiff::{SignedDuration, Timestamp};
+use jiff1::tz::{TimeZone, TimeZoneDatabase};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -106,10 +107,10 @@ impl Timetable {
 
         // Jitter can move an earlier cron time past `after`, so start the search that much earlier.
         let max_jitter = SignedDuration::from_secs(i64::try_from(self.jitter_seconds).unwrap_or(0));
-        let mut moment = after
-            .checked_sub(max_jitter)
+        let start = after.checked_sub(max_jitter).ok()?.as_second();
+        let mut moment = jiff1::Timestamp::from_second(start)
             .ok()?
-            .to_zoned(self.timezone.clone());
+            .to_zoned_datetime(self.timezone.clone());
 
         let cron = self.cron_from(moment.year())?;
         let mut earliest: Option<Timestamp> = None;
@@ -120,7 +121,7 @@ impl Timetable {
                 // The pattern has no later match.
                 Err(_) => return earliest,
             };
-            let at = moment.timestamp();
+            let at = Timestamp::from_second(moment.timestamp().as_second()).ok()?;
             if earliest.is_some_and(|earliest| at >= earliest) {
                 return earliest;
             }

@@ -15,7 +15,7 @@ use holdfast_quota_core::driver::{self, DriverFacts};
 use holdfast_quota_core::runs::JobStart;
 use holdfast_quota_core::tenancy::Tenants;
 use holdfast_quota_core::{Application, Location, capability};
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{RecursiveRwLock, RecursiveRwLockReadGuard};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
 use state::{State, SyncState};
@@ -26,7 +26,8 @@ use views::{BackupView, JobView, NamespaceView, QuotaView, StrategyRef, Strategy
 
 /// The shared cache, fed by one watch per kind.
 pub struct Cache {
-    state: RwLock<State>,
+    /// A plain lock would deadlock if a reader nested a second read behind a waiting writer.
+    state: RecursiveRwLock<State>,
     complete: watch::Sender<bool>,
     limits_version: watch::Sender<u64>,
 }
@@ -36,15 +37,14 @@ impl Cache {
     #[must_use]
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
-            state: RwLock::new(State::default()),
+            state: RecursiveRwLock::new(State::default()),
             complete: watch::channel(false).0,
             limits_version: watch::channel(0).0,
         })
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, State> {
-        // A plain read lock would deadlock if a reader nested a second read behind a waiting writer.
-        self.state.read_recursive()
+    fn read(&self) -> RecursiveRwLockReadGuard<'_, State> {
+        self.state.read()
     }
 
     /// Applies a watch event and returns the keys to reconcile.

@@ -216,7 +216,7 @@ impl Pages for FailingBucket<'_> {
     async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, RequestError> {
         let before = self
             .good
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |good| good.checked_sub(1));
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |good| good.checked_sub(1));
         match before {
             Ok(_) => self.bucket.page(prefix, token).await,
             Err(_) => Err(HttpError::new(

@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result};
 use crate::conda;
 use crate::sh::{cmd, run};
 
+/// The newest Go that conda-forge has. It downloads the version that a module requires.
 const PREBUILT: &str = "1.26.3";
 
 /// Whether a usable Go is installed, or micromamba is there to download one.
@@ -27,13 +28,13 @@ pub fn command<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Result<Com
     } else {
         let root = conda::fetch_from("", "go", PREBUILT, &["go"], &["go"])?
             .context(
-                "Go 1.26 or newer is not in PATH, and cannot be downloaded from conda-forge: install Go, or check that \
+                "Go 1.27 or newer is not in PATH, and cannot be downloaded from conda-forge: install Go, or check that \
                  micromamba works",
             )?
             .join("go");
         let mut command = cmd(root.join("bin/go"), args);
         // The user's GOROOT would belong to an older Go.
-        command.env("GOROOT", root);
+        command.env("GOROOT", root).env("GOTOOLCHAIN", "auto");
         command
     };
 
@@ -57,7 +58,7 @@ fn is_usable(env: &str) -> bool {
         .nth(1);
     minor
         .and_then(|minor| minor.parse::<u32>().ok())
-        .is_some_and(|minor| minor >= 26)
+        .is_some_and(|minor| minor >= 27)
         || env.trim_end().ends_with("auto")
 }
 
@@ -67,7 +68,7 @@ mod tests {
 
     #[test]
     fn old_go_is_usable_only_if_it_downloads_toolchains() {
-        assert!(is_usable("go1.26.8\nlocal\n") && is_usable("go1.22.2\nauto\n"));
-        assert!(!is_usable("go1.19.8\n\n") && !is_usable("go1.24.4\nlocal\n"));
+        assert!(is_usable("go1.27.5\nlocal\n") && is_usable("go1.22.2\nauto\n"));
+        assert!(!is_usable("go1.19.8\n\n") && !is_usable("go1.26.8\nlocal\n"));
     }
 }

@@ -140,7 +140,7 @@ fn missing_programs(mode: Mode) -> Vec<String> {
     }
     if !go::is_available() {
         problems.push(format!(
-            "Kubernetes comes from micromamba, or is built with Go 1.26 or newer (https://go.dev/doc/install). To \
+            "Kubernetes comes from micromamba, or is built with Go 1.27 or newer (https://go.dev/doc/install). To \
              install micromamba, run: {}",
             conda::INSTALL
         ));

@@ -15,7 +15,8 @@ use tokio_rustls::TlsAcceptor;
 pub async fn serve(listener: TcpListener, certificate: &str, key: &str, inner: SocketAddr) -> Result<()> {
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).context("the key is not PEM")?;
-    let config = ServerConfig::builder()
+    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain.context("the certificate is not PEM")?, key)
         .context("the certificate cannot be used")?;
