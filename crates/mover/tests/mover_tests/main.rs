@@ -26,6 +26,7 @@ mod passwords;
 mod persistent_cache;
 mod pins;
 mod privileged;
+mod provider_errors;
 mod replication;
 mod requests;
 mod restic_key;

@@ -4,7 +4,7 @@ use crate::bucket::Bucket;
 use crate::known_damage::{assert_restorable, back_up_with_cache, with_large_file};
 use crate::kopia::{connect, manifests, program};
 use crate::privileged::walk;
-use crate::support::{Fixture, Run};
+use crate::support::{Fixture, Run, random_bytes};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::PROGRESS_DEADLINE;
 use holdfast_protocol::outcome::FailureClass;
@@ -12,7 +12,7 @@ use holdfast_protocol::work::{CacheSizes, Effort, EngineKind, Operation, Ownersh
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const RETRY: &str = "trying again with a temporary cache";
+pub const RETRY: &str = "trying again with a temporary cache";
 
 /// Runs the operation with the cache volume, and with a kopia that first runs the shell commands `first`.
 fn run_with_cache(fixture: &Fixture, first: &str, operation: Operation) -> Run {
@@ -248,4 +248,42 @@ fn unreadable_source_is_not_tried_again_and_keeps_the_cache() {
     assert_eq!(run.class(), Some(FailureClass::SourceUnreadable));
     assert!(!run.stdout.contains(RETRY), "{}", run.stdout);
     cached_files(&fixture, INDEX);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn error_that_a_volume_can_cause_is_tried_again_unless_it_names_the_repository() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    fixture.directory("cache", 0o777);
+    let error_in = |volume, cause| format!("open {}/a: {cause}", fixture.path(volume).display());
+
+    for (error, is_repeated) in [
+        ("Bucket quota exceeded".to_owned(), false),
+        (error_in("repository", "no space left on device"), false),
+        (error_in("repository", "permission denied"), false),
+        (error_in("cache", "no space left on device"), true),
+        (error_in("cache", "permission denied"), true),
+    ] {
+        let fail = format!("echo 'cannot open storage: {error}' >&2; exit 1");
+        let items = vec![fixture.item("uid")];
+        let run = run_with_cache(&fixture, &fail, Operation::Backup { items });
+
+        assert!(run.class().is_some(), "{error}");
+        assert_eq!(run.stdout.contains(RETRY), is_repeated, "{}", run.stdout);
+    }
+}
+
+#[test]
+#[ignore = "slow, needs kopia, root"]
+fn full_repository_volume_is_not_tried_again() {
+    let mut fixture = Fixture::empty();
+    fixture.engine = EngineKind::Kopia;
+    let _volume = SmallVolume::at(fixture.path("repository"));
+    fixture.create_repository();
+    fs::write(fixture.path("source/large"), random_bytes(5_000_000)).unwrap();
+
+    let run = back_up(&fixture, "uid");
+
+    assert_eq!(run.class(), Some(FailureClass::RepositoryFull), "{}", run.message);
+    assert!(!run.stdout.contains(RETRY), "{}", run.stdout);
 }
