@@ -20,6 +20,9 @@ pub(crate) const NO_ANSWER_ADVICE: &str = "Check that the server is running, tha
 /// The message of `EACCES`, in lowercase.
 pub(crate) const PERMISSION_DENIED: &str = "permission denied";
 
+/// The messages of `ENOSPC` and `EDQUOT`, in lowercase.
+const NO_SPACE: &[&str] = &["no space left on device", "disk quota exceeded"];
+
 /// The message of `ECONNREFUSED`, in lowercase.
 pub(crate) const CONNECTION_REFUSED: &str = "connection refused";
 
@@ -29,6 +32,9 @@ const CLOCK_SKEW: &[&str] = &[
     "difference between the request time and the",
 ];
 
+/// Backblaze B2's message for its caps on downloads and requests, in lowercase.
+const DAILY_CAP: &[&str] = &["cap exceeded"];
+
 /// A failure that Holdfast can explain in its own words.
 pub(crate) struct KnownFailure {
     class: ErrorClass,
@@ -36,6 +42,13 @@ pub(crate) struct KnownFailure {
     patterns: &'static [&'static str],
     pub(crate) cause: &'static str,
     pub(crate) fix: &'static str,
+}
+
+impl KnownFailure {
+    /// Whether any volume can fail in this way, and not only the repository's storage.
+    pub(crate) fn is_of_any_volume(&self) -> bool {
+        self.patterns == NO_SPACE || self.patterns == [PERMISSION_DENIED]
+    }
 }
 
 /// The first match wins.
@@ -151,6 +164,8 @@ const KNOWN: &[KnownFailure] = &[
             "authorization header is malformed",
             "authorization header malformed",
             "redirect without location",
+            "must be addressed using the specified endpoint",
+            "incompatible for the region specific endpoint",
         ],
         cause: "the server expects another region",
         fix: "Remove spec.backend.s3.region, so that Holdfast asks the server, or set it to the bucket's region. `kubectl \
@@ -161,6 +176,12 @@ const KNOWN: &[KnownFailure] = &[
         patterns: CLOCK_SKEW,
         cause: "the clock of the Job's node differs too much from that of the storage server",
         fix: "Synchronize both clocks, for example with NTP",
+    },
+    KnownFailure {
+        class: Unreachable,
+        patterns: DAILY_CAP,
+        cause: "the account has reached its daily cap on downloads or requests",
+        fix: "Raise the cap at the provider",
     },
     KnownFailure {
         class: Unreachable,
@@ -231,13 +252,14 @@ const KNOWN: &[KnownFailure] = &[
             "bucket quota exceeded",
             "quotaexceeded",
             "quota is reached",
+            "storage cap exceeded",
         ],
-        cause: "the storage server is full, or the bucket has reached its quota",
+        cause: "the storage server is full, or the bucket has reached its quota or cap",
         fix: "Add space on the server, or raise the quota",
     },
     KnownFailure {
         class: RepositoryFull,
-        patterns: &["no space left on device", "disk quota exceeded"],
+        patterns: NO_SPACE,
         cause: "no space is left on the volume",
         fix: "Enlarge the repository's volume or, if that has space, the Job's cache",
     },
@@ -312,7 +334,7 @@ pub(crate) fn storage_class(text: &str) -> Option<ErrorClass> {
 
     if let Some(response) = Response::find(text) {
         let is_refusal = matches!(response.status, 401 | 403) || auth::is_auth_error(&response.to_string());
-        return Some(if is_refusal && !is_clock_skew(text) {
+        return Some(if is_refusal && !is_lasting_refusal(text) {
             CredentialsRefused
         } else {
             Unreachable
@@ -329,9 +351,9 @@ pub(crate) fn storage_class(text: &str) -> Option<ErrorClass> {
     }
 }
 
-/// Whether the server has rejected the time of a request. It does so with HTTP 403, although the credentials are valid.
-pub(crate) fn is_clock_skew(text: &str) -> bool {
-    of(Unreachable, text).is_some_and(|known| known.patterns == CLOCK_SKEW)
+/// Whether the server refuses requests although their credentials are valid, often with HTTP 403. Waiting does not help.
+pub(crate) fn is_lasting_refusal(text: &str) -> bool {
+    of(Unreachable, text).is_some_and(|known| [CLOCK_SKEW, DAILY_CAP].contains(&known.patterns))
 }
 
 /// The text of an error of the S3 client. Only the innermost error says why a connection failed.

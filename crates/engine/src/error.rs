@@ -1,6 +1,7 @@
 //! The error type of the backup engines: a class for callers to branch on, and a message that says what
 //! failed, why, and what to do.
 
+use crate::Location;
 use crate::backend::auth;
 use crate::diagnosis::{self, Response};
 use crate::outage::Outage;
@@ -215,6 +216,14 @@ impl EngineError {
 
     pub(crate) fn pack(&self) -> Option<&str> {
         self.pack.as_deref()
+    }
+
+    /// Whether the cause is a known one of the storage at `at`, which rules out the Job's other volumes.
+    #[must_use]
+    pub fn is_of_storage(&self, at: &Location) -> bool {
+        let is_named = |root: &Path| self.why.contains(&format!("{}/", root.display()));
+        diagnosis::of(self.class, &self.why)
+            .is_some_and(|known| !known.is_of_any_volume() || at.directory().is_some_and(is_named))
     }
 
     /// Whether the storage may recover without help.

@@ -48,7 +48,8 @@ impl Outage {
     /// Classifies an error by its class and the complete text of its cause.
     pub(crate) fn of(class: ErrorClass, why: &str) -> Self {
         let text = why.to_lowercase();
-        let is_lasting = LASTING.iter().any(|cause| text.contains(cause)) || diagnosis::is_clock_skew(why);
+        let is_lasting =
+            LASTING.iter().any(|cause| text.contains(cause)) || diagnosis::is_lasting_refusal(why);
         if class != ErrorClass::Unreachable || is_lasting {
             return Self::RuledOut;
         }

@@ -9,6 +9,8 @@ use holdfast_protocol::restore::{Rejection, RestoreResult};
 pub(crate) struct Failed {
     pub(crate) failure: Failure,
     pub(crate) result: Box<OperationResult>,
+    /// The engine's error, where the dispatcher needs it to decide about another attempt.
+    pub(crate) cause: Option<Box<EngineError>>,
 }
 
 impl Failed {
@@ -16,7 +18,13 @@ impl Failed {
         Self {
             failure,
             result: Box::new(result),
+            cause: None,
         }
+    }
+
+    pub(crate) fn caused_by(self, error: EngineError) -> Self {
+        let cause = Some(Box::new(error));
+        Self { cause, ..self }
     }
 }
 
@@ -28,7 +36,7 @@ impl From<Failure> for Failed {
 
 impl From<EngineError> for Failed {
     fn from(error: EngineError) -> Self {
-        failure_of(&error).into()
+        Self::from(failure_of(&error)).caused_by(error)
     }
 }
 

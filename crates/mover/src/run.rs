@@ -93,7 +93,7 @@ fn try_perform(
     }
 
     let attempt = |spec: &MoverJobSpec| open_and_dispatch(&at, &password, spec, settings, unique_id);
-    let run = || retry_without_cache(spec, settings, attempt);
+    let run = || retry_without_cache(spec, settings, &at, attempt);
     if let Operation::Backup { items } = &spec.operation
         && let [item] = items.as_slice()
     {
@@ -107,6 +107,7 @@ fn try_perform(
 fn retry_without_cache(
     spec: &MoverJobSpec,
     settings: &Settings,
+    at: &Location,
     mut attempt: impl FnMut(&MoverJobSpec) -> Result<OperationResult, Failed>,
 ) -> Result<OperationResult, Failed> {
     let may_keep_cache = matches!(
@@ -114,8 +115,12 @@ fn retry_without_cache(
         Operation::Backup { .. } | Operation::Maintain { .. }
     );
     let has_cache = may_keep_cache && uses_cache_volume(spec, settings);
-    let Failed { failure, result } = match attempt(spec) {
-        Err(failed) if has_cache && CACHE_FAILURES.contains(&failed.failure.class) => failed,
+    let may_be_of_cache = |failed: &Failed| {
+        let is_of_storage = failed.cause.as_ref().is_some_and(|cause| cause.is_of_storage(at));
+        has_cache && CACHE_FAILURES.contains(&failed.failure.class) && !is_of_storage
+    };
+    let Failed { failure, result, .. } = match attempt(spec) {
+        Err(failed) if may_be_of_cache(&failed) => failed,
         done => return done,
     };
 

@@ -244,7 +244,7 @@ pub(super) fn refused_upload(context: &str, stderr: &str) -> Option<EngineError>
         .find(|line| line.starts_with("async write error: "))?;
     let error = EngineError::storage(context, shortened(storage_cause(line)?));
     let is_refused = [ErrorClass::RepositoryFull, ErrorClass::CredentialsRefused].contains(&error.class());
-    (is_refused || diagnosis::is_clock_skew(line)).then_some(error)
+    (is_refused || diagnosis::is_lasting_refusal(line)).then_some(error)
 }
 
 pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> EngineError {

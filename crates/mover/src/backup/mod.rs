@@ -91,7 +91,7 @@ pub(crate) fn run(
     };
     match done {
         Ok(()) => Ok(result),
-        Err(error) => Err(Failed::new(unreadable::explain(&error, items, engine), result)),
+        Err(error) => Err(Failed::new(unreadable::explain(&error, items, engine), result).caused_by(error)),
     }
 }
 
