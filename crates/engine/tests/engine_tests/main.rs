@@ -17,4 +17,5 @@ mod measure;
 mod network;
 mod repository_ext;
 mod restic;
+mod rustic_faults;
 mod s3;
