@@ -1,8 +1,10 @@
 //! Backs up directories to a Restic repository.
 
+use super::backup_index::BackupIndex;
 use super::convert::{self, failed};
 use super::reader::Blobs;
 use super::source_errors::WatchedSource;
+use super::tree::Indexed;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
 use crate::backup::changes::Changes;
@@ -14,10 +16,8 @@ use crate::backup::{read_error, request};
 use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo, SourceId};
 use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
-use rustic_core::repofile::{IndexId, SnapshotFile};
-use rustic_core::{
-    Excludes, IndexedIdsStatus, LocalSource, LocalSourceFilterOptions, LocalSourceSaveOptions, ParentOptions,
-};
+use rustic_core::repofile::SnapshotFile;
+use rustic_core::{Excludes, LocalSource, LocalSourceFilterOptions, LocalSourceSaveOptions, ParentOptions};
 use std::collections::BTreeMap;
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -26,9 +26,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const CONTEXT: &str = "the backup failed";
-
-/// A repository whose index omits the locations of data blobs, which a backup does not need.
-pub(super) type BackupIndex = rustic_core::Repository<IndexedIdsStatus>;
 
 /// The result of [`Connection::survey_source`].
 struct Scan {
@@ -77,16 +74,20 @@ impl Connection {
     ) -> Result<(), EngineError> {
         let mut snapshots = self.list_except(&self.skipped)?.snapshots;
         let mut parents = newest_snapshots(&snapshots);
-        let mut index = None;
+        let mut index = BackupIndex::new(self, writer);
 
         for (number, request) in requests.iter().enumerate() {
             let group = ParentGroup::of(&request.source);
             let mut request = request.clone();
             let mut done = if crate::block::is_device(&request.read_from) {
                 prepare(&mut request, Survey::default(), None);
-                // The cached index would lack the blobs that this backup adds.
-                index = None;
-                let file = self.back_up_device(writer, &request)?;
+                // A device needs an index with another chunker, and two indexes would double the memory.
+                index.unload();
+                let file = writer.without_commit(|| self.back_up_device(writer, &request))?;
+                if !index.has_all(&file)? {
+                    return Err(incomplete());
+                }
+                let file = index.commit(file)?;
                 convert::info(hex(file.id), &file)
             } else {
                 let scan = self.survey_source(&mut request, parents.get(&group), prepare);
@@ -164,28 +165,30 @@ impl Connection {
         }
     }
 
-    /// Backs up a directory. Uses the index in `cached`, if any, and leaves it there if it is still complete.
+    /// Backs up a directory.
     fn back_up_with_index(
         &self,
         writer: &Arc<Writer>,
         request: &BackupRequest,
         scan: &Scan,
-        cached: &mut Option<BackupIndex>,
+        index: &mut BackupIndex<'_>,
     ) -> Result<SnapshotInfo, EngineError> {
-        let was_empty = self
-            .opened
-            .list::<IndexId>()
-            .is_ok_and(|mut all| all.next().is_none());
-        let index = match cached.take() {
-            Some(index) => index,
-            None => self
-                .reopen(writer.clone())
-                .and_then(|opened| opened.to_indexed_ids())
-                .map_err(|e| convert::index_failed(CONTEXT, &e))?,
+        let mut was_empty = index.current()?.files.is_empty();
+        let mut attempt = |parents: &ParentOptions| -> Result<_, EngineError> {
+            let current = &index.current()?.repository;
+            let read = || writer.without_commit(|| back_up_directory(writer, request, current, parents));
+            let watched = databases::watch(request, &scan.paged_files, read)?;
+            Ok(index.has_all(&watched.0)?.then_some(watched))
         };
 
-        let read = || writer.without_commit(|| back_up_directory(writer, request, &index, &scan.parents));
-        let (mut file, changed_database, retry) = databases::watch(request, &scan.paged_files, read)?;
+        let mut watched = attempt(&scan.parents)?;
+        if watched.is_none() {
+            // rustic skips a blob if the same run has stored its ID with the other type, or if the parent names it.
+            eprintln!("reading every file again, because the index lacks data of the backup");
+            was_empty = false;
+            watched = attempt(&ParentOptions::default().force(true))?;
+        }
+        let (mut file, changed_database, retry) = watched.ok_or_else(incomplete)?;
         if let Some(name) = changed_database {
             let mut amended = request.clone();
             databases::record(&mut amended.tags, &name);
@@ -199,22 +202,22 @@ impl Connection {
             file.tags.add(format!("{TAG_MISSING}={missing}"));
         }
 
-        let file = writer.commit(&index, file).map_err(|e| failed(CONTEXT, &e))?;
-        let summary = file.summary.as_ref();
-
-        // The in-memory index omits newly added blobs.
-        if summary.is_some_and(|summary| summary.data_blobs + summary.tree_blobs == 0) {
-            *cached = Some(index);
-        }
+        let file = index.commit(file)?;
 
         // rustic deduplicates across sources, so its figure is right only if the repository had no data.
         let mut info = convert::info(hex(file.id), &file);
         info.sizes.iter_mut().for_each(|s| s.is_worth_repeating |= retry);
         if was_empty && let Some(sizes) = &mut info.sizes {
-            sizes.bytes_new = summary.map(|summary| summary.data_added_packed);
+            sizes.bytes_new = file.summary.map(|summary| summary.data_added_packed);
         }
         Ok(info)
     }
+}
+
+fn incomplete() -> EngineError {
+    let why = "the repository's index lacks data that the backup needs";
+    let advice = "No backup was saved. If this happens again, run `restic check`";
+    EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice)
 }
 
 fn unreadable(why: String) -> EngineError {
@@ -226,7 +229,7 @@ fn unreadable(why: String) -> EngineError {
 fn back_up_directory(
     writer: &Writer,
     request: &BackupRequest,
-    index: &BackupIndex,
+    index: &Indexed,
     parents: &ParentOptions,
 ) -> Result<SnapshotFile, EngineError> {
     let displayed = request.read_from.display();

@@ -4,7 +4,7 @@
 //! memory only. Reading a snapshot does not depend on the chunker.
 
 use super::Connection;
-use super::backup::{BackupIndex, CONTEXT};
+use super::backup::CONTEXT;
 use super::convert::{self, failed};
 use super::source_errors::SourceErrors;
 use super::writer::Writer;
@@ -13,7 +13,10 @@ use crate::{BackupRequest, EngineError};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use rustic_core::repofile::{Chunker, Metadata, Node, NodeType, SnapshotFile};
-use rustic_core::{BackupOptions, ConfigOptions, ParentOptions, ReadSource, ReadSourceEntry, RusticResult};
+use rustic_core::{
+    BackupOptions, ConfigOptions, IndexedIdsStatus, ParentOptions, ReadSource, ReadSourceEntry, Repository,
+    RusticResult,
+};
 use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -57,7 +60,7 @@ impl Connection {
         done.map_err(|e| failed(CONTEXT, &e))
     }
 
-    fn with_fixed_chunks(&self, writer: &Arc<Writer>) -> RusticResult<BackupIndex> {
+    fn with_fixed_chunks(&self, writer: &Arc<Writer>) -> RusticResult<Repository<IndexedIdsStatus>> {
         let mut opened = self.reopen(writer.clone())?;
         let mut config = ConfigOptions::default();
         config.set_chunker = Some(Chunker::FixedSize);

@@ -1,4 +1,4 @@
-//! Loads a Restic repository's index for reading, without a lock.
+//! Loads a Restic repository's index for a backup or for reading, which needs no lock.
 //!
 //! Readers that exist at the same time share one index and its cached listings, so the plan and the checks of a restore
 //! download them once. No reader outlasts a backup, so the check of a new backup sees what the storage really has.
@@ -7,15 +7,14 @@ use super::convert::{self, failed};
 use super::tree::Indexed;
 use super::{Connection, catch_panic};
 use crate::{EngineError, threads};
-use rustic_core::RusticError;
-use rustic_core::repofile::IndexId;
+use rustic_core::{FileType, Id, RusticError, WriteBackend};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub(super) struct LoadedIndex {
     pub(super) repository: Indexed,
     /// The index files from just before the index was loaded.
-    files: BTreeSet<IndexId>,
+    pub(super) files: BTreeSet<Id>,
 }
 
 impl Connection {
@@ -26,13 +25,20 @@ impl Connection {
     }
 
     pub(super) fn load_index(&self, context: &str) -> Result<Arc<LoadedIndex>, EngineError> {
-        let index_failed = |error: Box<RusticError>| convert::index_failed(context, &error);
-        let reopen = || {
-            let opened = self.storage.backend().and_then(|backend| self.reopen(backend));
-            opened.map_err(index_failed)
-        };
+        let backend = self.storage.backend().map_err(|e| failed(context, &e))?;
+        self.load_index_through(context, &backend)
+    }
 
-        let (opened, files) = threads::join(|| catch_panic(context, reopen), || self.index_files(context));
+    pub(super) fn load_index_through(
+        &self,
+        context: &str,
+        backend: &Arc<dyn WriteBackend>,
+    ) -> Result<Arc<LoadedIndex>, EngineError> {
+        let index_failed = |error: Box<RusticError>| convert::index_failed(context, &error);
+        let reopen = || self.reopen(Arc::clone(backend)).map_err(index_failed);
+
+        let (opened, files) =
+            threads::join(|| catch_panic(context, reopen), || index_files(context, backend));
         let files = files?;
         let opened = opened?;
 
@@ -46,11 +52,12 @@ impl Connection {
 
     /// Whether data may have moved since `index` was loaded. A prune removes the old index files before the old packs.
     pub(super) fn was_pruned(&self, context: &str, index: &LoadedIndex) -> Result<bool, EngineError> {
-        Ok(!index.files.is_subset(&self.index_files(context)?))
+        let backend = self.storage.backend().map_err(|e| failed(context, &e))?;
+        Ok(!index.files.is_subset(&index_files(context, &backend)?))
     }
+}
 
-    fn index_files(&self, context: &str) -> Result<BTreeSet<IndexId>, EngineError> {
-        let ids = self.opened.list::<IndexId>();
-        ids.map(Iterator::collect).map_err(|e| failed(context, &e))
-    }
+fn index_files(context: &str, backend: &Arc<dyn WriteBackend>) -> Result<BTreeSet<Id>, EngineError> {
+    let ids = backend.list(FileType::Index).map_err(|e| failed(context, &e))?;
+    Ok(ids.into_iter().collect())
 }

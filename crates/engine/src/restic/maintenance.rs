@@ -6,12 +6,14 @@
 use super::convert::failed;
 use super::lock::LockPurpose;
 use super::storage::retry;
+use super::writer::Writer;
 use super::{Connection, Opened, catch_panic};
-use crate::{Effort, EngineError, Reclaimed};
+use crate::{Effort, EngineError, ErrorClass, Reclaimed};
 use jiff::Span;
 use rustic_core::repofile::IndexFile;
 use rustic_core::{FileType, Id, LimitOption, PruneOptions, RepairIndexOptions, RusticResult};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// How long marked packs are kept.
 pub(super) fn safety_period() -> Span {
@@ -31,21 +33,6 @@ impl Connection {
 
     pub(super) fn pack_bytes(&self) -> RusticResult<u64> {
         Ok(self.packs()?.values().sum())
-    }
-
-    /// Sizes of the packs that are marked for deletion and still exist.
-    fn marked(&self, writable: &Opened) -> RusticResult<BTreeMap<Id, u64>> {
-        let packs = self.packs()?;
-        let mut marked = BTreeMap::new();
-        for file in writable.stream_files::<IndexFile>()? {
-            let (_, index) = file?;
-            for pack in index.packs_to_delete {
-                if let Some(length) = packs.get(&pack.id) {
-                    marked.insert(*pack.id, *length);
-                }
-            }
-        }
-        Ok(marked)
     }
 
     /// Implements [`crate::Repository::repair_index`], as `restic repair index` does.
@@ -91,33 +78,62 @@ impl Connection {
     pub(super) fn prune(&self, effort: Effort, safety: Span) -> Result<Reclaimed, EngineError> {
         const CONTEXT: &str = "cannot run maintenance";
         self.with_lock(CONTEXT, LockPurpose::Prune, |writer| {
-            self.reopen(writer.clone())
-                .and_then(|writable| self.prune_locked(&writable, effort, safety))
-                .map_err(|e| failed(CONTEXT, &e))
+            let reclaimed = self.prune_locked(writer, effort, safety);
+            reclaimed.map_err(|e| failed(CONTEXT, &e))?.ok_or_else(|| {
+                let why = "the new index would lack data that a backup needs, so nothing was removed";
+                let advice = "Run `restic prune`. If it reports missing data, find the damaged backups with `kubectl \
+                              holdfast verify`, and delete them";
+                EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice)
+            })
         })
     }
 
-    fn prune_locked(&self, writable: &Opened, effort: Effort, safety: Span) -> RusticResult<Reclaimed> {
+    /// `None` if [`Self::checked_prune`] has changed nothing.
+    fn prune_locked(
+        &self,
+        writer: &Arc<Writer>,
+        effort: Effort,
+        safety: Span,
+    ) -> RusticResult<Option<Reclaimed>> {
+        let writable = self.reopen(writer.clone())?;
         let before = self.packs()?;
-        let marked_before = self.marked(writable)?;
+        let marked_before = marked(&writable)?;
 
-        let max_repack = match effort {
-            Effort::Quick => LimitOption::Percentage(0),
-            // rustic's default limit of 10% is less than one pack in a small repository.
-            Effort::Full => LimitOption::Unlimited,
-        };
+        let max_repack = repack_limit(effort, before.values().sum());
+        let max_repack: LimitOption = max_repack.to_string().parse()?;
         let options = PruneOptions::default().keep_delete(safety).max_repack(max_repack);
-        let plan = writable.prune_plan(&options)?;
-        writable.prune(&options, plan)?;
+        if !self.checked_prune(writer, &writable, &options)? {
+            return Ok(None);
+        }
 
         let after = self.packs()?;
         let gone = before.iter().filter(|(id, _)| !after.contains_key(*id));
-        let marked = self.marked(writable)?;
-        let newly_marked = marked.iter().filter(|(id, _)| !marked_before.contains_key(*id));
-        Ok(Reclaimed {
-            marked_bytes: newly_marked.map(|(_, length)| length).sum(),
+        let marked = marked(&writable)?;
+        Ok(Some(Reclaimed {
+            marked_bytes: marked
+                .difference(&marked_before)
+                .filter_map(|id| after.get(id))
+                .sum(),
             freed_bytes: gone.map(|(_, length)| length).sum(),
-        })
+        }))
+    }
+}
+
+/// The packs that are marked for deletion.
+fn marked(repository: &Opened) -> RusticResult<BTreeSet<Id>> {
+    let mut marked = BTreeSet::new();
+    for file in repository.stream_files::<IndexFile>()? {
+        marked.extend(file?.1.packs_to_delete.iter().map(|pack| *pack.id));
+    }
+    Ok(marked)
+}
+
+/// The bytes that one run may rewrite in a repository of `stored` bytes. Without a limit, rustic would rewrite every pack of
+/// the restic CLI in a large repository. A tenth alone is less than one pack in a small one.
+fn repack_limit(effort: Effort, stored: u64) -> u64 {
+    match effort {
+        Effort::Quick => 0,
+        Effort::Full => (stored / 10).max(1 << 30),
     }
 }
 
@@ -227,5 +243,48 @@ mod tests {
         let freed = connection.prune(Effort::Quick, Span::new()).unwrap();
         assert_eq!(freed.freed_bytes, quick.marked_bytes + full.marked_bytes);
         assert_intact(&connection);
+    }
+
+    #[test]
+    fn full_run_repacks_a_tenth_or_one_gibibyte() {
+        let limits = [1 << 20, 500 << 30].map(|stored| repack_limit(Effort::Full, stored));
+        assert_eq!(limits, [1 << 30, 50 << 30]);
+    }
+
+    #[test]
+    fn needed_pack_that_rustic_has_marked_is_kept_and_unused_packs_are_freed() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("repository");
+        let password = Password::new("p");
+        Restic.initialize(&root.as_path().into(), &password).unwrap();
+        let mut connection = connection_for_tests(&root, &password);
+        let [directory, file, unused] = ["directory", "file", "unused"].map(|name| dir.path().join(name));
+        fs::create_dir_all(directory.join("empty")).unwrap();
+        for (volume, content) in [(&file, "{\"nodes\":[]}\n"), (&unused, "text")] {
+            fs::create_dir(volume).unwrap();
+            fs::write(volume.join("a"), content).unwrap();
+        }
+        take(&mut connection, &directory, "one");
+        take(&mut connection, &file, "two");
+        let deleted = take(&mut connection, &unused, "three");
+        connection.delete(&[deleted]).unwrap();
+
+        // In either order of the index files, rustic alone drops one of the two blobs.
+        let options = PruneOptions::default().max_repack(LimitOption::Unlimited);
+        let plan = connection.opened.prune_plan(&options).unwrap();
+        connection.opened.prune(&options, plan).unwrap();
+        let checked = connection.opened.check(rustic_core::CheckOptions::default());
+        assert!(!checked.is_ok_and(|results| results.is_ok().is_ok()));
+
+        let first = connection.prune(Effort::Full, Span::new()).unwrap();
+        assert!(first.freed_bytes > 0, "{first:?}");
+        for _ in 0..8 {
+            assert_intact(&connection);
+            connection.prune(Effort::Full, Span::new()).unwrap();
+            assert!(
+                connection.packs().unwrap().len() <= 8,
+                "copies must not accumulate"
+            );
+        }
     }
 }

@@ -4,8 +4,10 @@
 //! change the repository hold a restic lock. All others write nothing, so they work on read-only and full storage.
 
 mod backup;
+mod backup_index;
 mod block;
 mod bucket;
+mod checked_prune;
 mod cipher;
 mod convert;
 mod files;
@@ -15,6 +17,7 @@ mod listing;
 mod local;
 mod lock;
 mod maintenance;
+mod needed;
 mod progress;
 mod reader;
 mod root_dir;

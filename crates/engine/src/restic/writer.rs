@@ -3,18 +3,19 @@
 //! rustic has no hook before it commits a backup or deletes a file, so this backend refuses the unsafe changes. It also
 //! repeats each request during an outage, because rustic cannot resume an operation.
 
-use super::backup::BackupIndex;
 use super::convert::{failed, reason};
 use super::lock::{Lock, LockError, LockFiles, LockPurpose, REFRESH_INTERVAL};
 use super::reader::read_failed;
 use super::source_errors::SourceErrors;
 use super::storage::retry;
+use super::tree::Indexed;
 use super::{Connection, catch_panic};
 use crate::{EngineError, ErrorClass, outage};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -59,6 +60,14 @@ impl Connection {
     }
 }
 
+/// The changes since [`Writer::start_draft`].
+#[derive(Default)]
+pub(super) struct Draft {
+    pub(super) written: BTreeMap<Id, FileType>,
+    /// These files still exist, but listings omit them.
+    pub(super) removed: BTreeMap<Id, FileType>,
+}
+
 pub(super) struct Writer {
     inner: Arc<dyn WriteBackend>,
     /// `None` in the one case that [`Lock::acquire`] describes.
@@ -69,6 +78,7 @@ pub(super) struct Writer {
     discards_snapshots: AtomicBool,
     /// The ID of the last snapshot file, which rustic does not always return.
     last_snapshot: Mutex<Id>,
+    draft: Mutex<Option<Draft>>,
 }
 
 impl Writer {
@@ -80,7 +90,23 @@ impl Writer {
             failed_write: OnceLock::new(),
             discards_snapshots: AtomicBool::new(false),
             last_snapshot: Mutex::default(),
+            draft: Mutex::default(),
         }
+    }
+
+    /// Only records removals from now on, so that the caller can check their result first.
+    pub(super) fn start_draft(&self) {
+        *self.draft.lock() = Some(Draft::default());
+    }
+
+    pub(super) fn cancel_removal(&self, id: &Id) {
+        if let Some(draft) = &mut *self.draft.lock() {
+            draft.removed.remove(id);
+        }
+    }
+
+    pub(super) fn end_draft(&self) -> Draft {
+        self.draft.lock().take().unwrap_or_default()
     }
 
     /// Runs `backup` without storing its snapshot file, so that the caller can complete the file before [`Self::commit`].
@@ -92,11 +118,7 @@ impl Writer {
     }
 
     /// Stores a snapshot file in `repository`, which must write through this backend. Returns it with its ID.
-    pub(super) fn commit(
-        &self,
-        repository: &BackupIndex,
-        mut file: SnapshotFile,
-    ) -> RusticResult<SnapshotFile> {
+    pub(super) fn commit(&self, repository: &Indexed, mut file: SnapshotFile) -> RusticResult<SnapshotFile> {
         repository.save_snapshots(vec![file.clone()])?;
         file.id = (*self.last_snapshot.lock()).into();
         Ok(file)
@@ -138,6 +160,9 @@ impl WriteBackend for Writer {
             FileType::Index | FileType::Key => Lock::check_held,
         };
 
+        if let Some(draft) = &mut *self.draft.lock() {
+            draft.written.insert(*id, tpe);
+        }
         let write = || {
             self.require(check)?;
             // After a failure, this small request waits for the storage, so that a pack is not uploaded over and over.
@@ -150,6 +175,10 @@ impl WriteBackend for Writer {
     }
 
     fn remove(&self, tpe: FileType, id: &Id, cacheable: bool) -> RusticResult<()> {
+        if let Some(draft) = &mut *self.draft.lock() {
+            draft.removed.insert(*id, tpe);
+            return Ok(());
+        }
         retry(|| {
             self.require(Lock::check_held)?;
             self.inner.remove(tpe, id, cacheable)
@@ -163,7 +192,11 @@ impl ReadBackend for Writer {
     }
 
     fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
-        retry(|| self.inner.list_with_size(tpe))
+        let mut files = retry(|| self.inner.list_with_size(tpe))?;
+        if let Some(draft) = &*self.draft.lock() {
+            files.retain(|(id, _)| !draft.removed.contains_key(id));
+        }
+        Ok(files)
     }
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {

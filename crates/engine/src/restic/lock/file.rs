@@ -4,9 +4,8 @@ use crate::restic::cipher::Cipher;
 use crate::restic::storage::{Storage, retry};
 use jiff::Timestamp;
 use rustic_core::repofile::MasterKey;
-use rustic_core::{ErrorKind, Id, RusticError, RusticResult};
+use rustic_core::{Id, RusticResult};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 use std::error::Error;
 use std::fmt;
 
@@ -99,21 +98,9 @@ impl LockFiles {
     }
 
     pub(super) fn write(&self, file: &LockFile) -> RusticResult<Id> {
-        let stored = self.encrypt(file).map_err(|cause| {
-            RusticError::with_source(
-                ErrorKind::Cryptography,
-                "The lock file cannot be encrypted.",
-                cause,
-            )
-        })?;
-
-        let id = Id::new(Sha256::digest(&stored).into());
+        let (id, stored) = self.cipher.encrypt_file(file)?;
         retry(|| self.storage.write_lock(&id, stored.clone()))?;
         Ok(id)
-    }
-
-    fn encrypt(&self, file: &LockFile) -> Result<Vec<u8>, Box<dyn Error + Send + Sync>> {
-        Ok(self.cipher.encrypt(&serde_json::to_vec(file)?)?)
     }
 
     /// Only logs a failure: the file becomes stale, and a later mover removes it.
