@@ -16,8 +16,12 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// How often the storage is probed while a user waits for a kopia process.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The errors of a file system that only a user can fix, in lowercase.
-const LASTING: [&str; 3] = [
+/// How long kopia runs before the engine tests whether the server's listings end.
+const LISTING_CHECK_DELAY: Duration = Duration::from_secs(30);
+
+/// The errors of a file system or a listing that only a user can fix, in lowercase.
+const LASTING: [&str; 4] = [
+    holdfast_s3::listing::ENDLESS,
     diagnosis::PERMISSION_DENIED,
     "read-only file system",
     "is a directory",
@@ -157,9 +161,12 @@ pub fn probe(context: &str, at: &Location) -> Result<(), EngineError> {
     }
 }
 
-/// Repeats [`probe`] while kopia runs, because kopia retries for minutes without reporting an outage.
+/// Repeats [`probe`] while kopia runs, because kopia retries for minutes without reporting an outage. kopia also
+/// follows a listing that repeats its pages for ever, and the watchdog would take those requests for progress.
 pub(crate) struct Monitor<'a> {
     at: &'a Location,
+    /// `None` after the check.
+    check_listing_at: Option<Instant>,
     last_probe: Instant,
 }
 
@@ -167,12 +174,21 @@ impl<'a> Monitor<'a> {
     pub(crate) fn new(at: &'a Location) -> Self {
         Self {
             at,
+            check_listing_at: Some(Instant::now() + LISTING_CHECK_DELAY),
             last_probe: Instant::now(),
         }
     }
 
     /// Sends a probe if one is due.
     pub(crate) fn check(&mut self, context: &str) -> Result<(), EngineError> {
+        if self
+            .check_listing_at
+            .take_if(|due| *due <= Instant::now())
+            .is_some()
+            && let Some(why) = self.at.endless_listing()
+        {
+            return Err(EngineError::storage(context, why));
+        }
         if self.last_probe.elapsed() >= PROBE_INTERVAL {
             probe(context, self.at)?;
             self.last_probe = Instant::now();

@@ -1,5 +1,6 @@
 //! The parts of the S3 protocol that `object_store` lacks, and that both repositories and BackupStores need.
 
+pub mod listing;
 pub mod region;
 
 use serde::Deserialize;

@@ -2,8 +2,9 @@
 //! directory from remote storage. `Debug` and `Display` never print secrets.
 
 pub(crate) mod auth;
+mod checksum;
 mod identity;
-mod listing;
+pub(crate) mod listing;
 pub(crate) mod lock;
 pub(crate) mod object_lock;
 mod read_timeout;
@@ -14,7 +15,6 @@ use crate::{EngineError, ErrorClass, Password};
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::text::decode;
 use jiff::Timestamp;
-use object_store::ObjectStore;
 pub use s3::{Bucket, S3Credentials};
 use serde_json::{Value, json};
 pub use service::Service;
@@ -160,20 +160,19 @@ impl Location {
         }
     }
 
-    /// The client through which the Restic engine reaches remote storage. Sends no request.
-    pub(crate) fn object_store(&self) -> Result<Box<dyn ObjectStore>, Error> {
-        match self {
-            Self::Directory(_) => Err("a directory is not an object store".into()),
-            Self::S3(bucket) => Ok(Box::new(bucket.store()?)),
-            Self::Service(_) => Err("the backend requires engine Kopia".into()),
-        }
-    }
-
     /// Implements [`crate::outage::probe`].
     pub(crate) fn check_available(&self, context: &str, timeout: Duration) -> Result<(), EngineError> {
         match self {
             Self::Directory(_) | Self::Service(_) => Ok(()),
             Self::S3(bucket) => bucket.check_available(context, timeout),
+        }
+    }
+
+    /// The error of a bucket's listing, if its first pages show that it would never end.
+    pub(crate) fn endless_listing(&self) -> Option<String> {
+        match self {
+            Self::Directory(_) | Self::Service(_) => None,
+            Self::S3(bucket) => bucket.with_region().endless_listing(),
         }
     }
 
@@ -185,11 +184,12 @@ impl Location {
         }
     }
 
-    /// The client of an S3 location, which can also list by a prefix that is not a directory. Sends no request.
+    /// The client of an S3 location. Sends no request.
     pub(crate) fn s3_client(&self) -> Result<object_store::aws::AmazonS3, Error> {
         match self {
-            Self::Directory(_) | Self::Service(_) => Err("the backend is not S3".into()),
+            Self::Directory(_) => Err("a directory is not an object store".into()),
             Self::S3(bucket) => bucket.store(),
+            Self::Service(_) => Err("the backend requires engine Kopia".into()),
         }
     }
 

@@ -5,17 +5,15 @@
 //! A server that does not know the parameter `retention` takes the request for an upload, and overwrites the object.
 //! Only a [`LockableBucket`] therefore sends it.
 
+use super::checksum::Signer;
 use super::{Bucket, Error, Location, request_runtime};
 use crate::{EngineError, ErrorClass};
-use base64::prelude::{BASE64_STANDARD, Engine};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use holdfast_s3::ErrorDocument;
 use jiff::Timestamp;
-use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpRequest};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
@@ -55,7 +53,7 @@ impl LockableBucket {
     fn connect(bucket: Bucket) -> Result<Self, Error> {
         let client = Client {
             http: bucket.http_client()?,
-            credentials: bucket.credentials()?,
+            signer: bucket.signer()?,
             bucket,
         };
         let runtime = request_runtime()?;
@@ -73,7 +71,8 @@ impl LockableBucket {
         Ok(Self { client, runtime })
     }
 
-    /// Locks the named objects under the bucket's prefix until at least `until`. Never shortens a lock.
+    /// Locks the named objects under the bucket's prefix until at least `until`. Never shortens a lock, and tries
+    /// every object even if some fail.
     pub(crate) fn extend(
         &self,
         names: &[String],
@@ -82,42 +81,57 @@ impl LockableBucket {
         timeout: Duration,
     ) -> Result<(), Error> {
         let all = stream::iter(names)
-            .map(Ok)
-            .try_for_each_concurrent(PARALLEL_REQUESTS, |name| self.client.lock(name, mode, until));
+            .map(async |name| {
+                let error = self.client.lock(name, mode, until).await.err()?;
+                Some(format!("{error} for {name}"))
+            })
+            .buffer_unordered(PARALLEL_REQUESTS)
+            .filter_map(std::future::ready)
+            .collect::<Vec<_>>();
 
-        self.runtime
+        let failures = self
+            .runtime
             .block_on(async { tokio::time::timeout(timeout, all).await })
-            .map_err(|_| format!("{} objects take longer than {} s", names.len(), timeout.as_secs()))?
+            .map_err(|_| format!("{} objects take longer than {} s", names.len(), timeout.as_secs()))?;
+        match failures.first() {
+            Some(first) => Err(format!(
+                "{} of {} objects failed, such as {first}",
+                failures.len(),
+                names.len()
+            )
+            .into()),
+            None => Ok(()),
+        }
     }
 }
 
 struct Client {
     http: HttpClient,
-    credentials: AwsCredentialProvider,
+    signer: Signer,
     bucket: Bucket,
 }
 
 impl Client {
     async fn lock(&self, name: &str, mode: &str, until: Timestamp) -> Result<(), Error> {
         let path = format!("{}/{}{name}", self.bucket.access.name, self.bucket.access.prefix);
-        let body = format!(
-            "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{mode}</Mode>\
-             <RetainUntilDate>{until}</RetainUntilDate></Retention>"
-        );
-        let Err(error) = self.send("PUT", &path, "retention", &body).await else {
+        let put = async |mode: &str| {
+            let body = format!(
+                "<Retention xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\"><Mode>{mode}</Mode>\
+                 <RetainUntilDate>{until}</RetainUntilDate></Retention>"
+            );
+            self.send("PUT", &path, "retention", &body).await.map(drop)
+        };
+        let Err(error) = put(mode).await else {
             return Ok(());
         };
 
-        // The server rejects the request if the object already has a longer lock.
+        // The server refuses to shorten a lock. Most servers also refuse to change its mode.
         let current = self.send("GET", &path, "retention", "").await.unwrap_or_default();
         let current: Retention = quick_xml::de::from_str(&current).unwrap_or_default();
-        let is_as_strict = current
-            .mode
-            .is_some_and(|found| found == mode || found == "COMPLIANCE");
-        if is_as_strict && current.retain_until_date.is_some_and(|date| date >= until) {
-            Ok(())
-        } else {
-            Err(format!("{error} for {name}").into())
+        match (current.mode.as_deref(), current.retain_until_date) {
+            (Some(_), Some(date)) if date >= until => Ok(()),
+            (Some(own @ ("GOVERNANCE" | "COMPLIANCE")), _) if own != mode => put(own).await,
+            _ => Err(error),
         }
     }
 
@@ -140,23 +154,13 @@ impl Client {
     }
 
     async fn send_once(&self, method: &str, url: &str, body: &str) -> Result<Response, Error> {
-        let checksum = (!body.is_empty()).then(|| BASE64_STANDARD.encode(Sha256::digest(body)));
         let mut request = HttpRequest::new(body.to_owned().into());
         *request.method_mut() = method.parse()?;
         *request.uri_mut() = url.parse()?;
-        if let Some(checksum) = checksum {
-            // S3 requires a checksum on this operation.
-            request
-                .headers_mut()
-                .insert("x-amz-checksum-sha256", checksum.parse()?);
-            request
-                .headers_mut()
-                .insert("x-amz-sdk-checksum-algorithm", "SHA256".parse()?);
-        }
-
-        let credential = self.credentials.get_credential().await?;
-        AwsAuthorizer::new(&credential, "s3", self.bucket.signing_region())
-            .try_authorize(&mut request, None)?;
+        self.signer
+            .sign(&mut request)
+            .await
+            .map_err(|cause| cause as Error)?;
 
         let response = self.http.execute(request).await?;
         let status = response.status().as_u16();

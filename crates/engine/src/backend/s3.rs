@@ -1,20 +1,22 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
-use super::listing::CheckedConnector;
+use super::checksum::{Signer, WithChecksum};
+use super::listing::{self, CheckedClient, Depth};
 use super::{Error, KopiaStorage, MountedFiles, finish_within, identity, path_flag, request_runtime};
 use crate::outage::Outage;
 use crate::{EngineError, ErrorClass, Password, diagnosis};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures::{StreamExt as _, TryStreamExt as _};
 use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
 use holdfast_s3::region;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider};
 use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::{Certificate, ClientOptions, ObjectStoreExt as _, RetryConfig, StaticCredentialProvider};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, fs, io};
@@ -173,7 +175,7 @@ impl Bucket {
         Ok(ReqwestConnector::default().connect(&self.client_options()?)?)
     }
 
-    pub(super) fn signing_region(&self) -> &str {
+    fn signing_region(&self) -> &str {
         self.access.region.as_deref().unwrap_or(region::DEFAULT)
     }
 
@@ -186,7 +188,14 @@ impl Bucket {
         }
     }
 
-    pub(super) fn credentials(&self) -> Result<AwsCredentialProvider, Error> {
+    pub(super) fn signer(&self) -> Result<Signer, Error> {
+        Ok(Signer {
+            credentials: self.credentials()?,
+            region: self.signing_region().to_owned(),
+        })
+    }
+
+    fn credentials(&self) -> Result<AwsCredentialProvider, Error> {
         let Some(keys) = &self.keys else {
             return identity::provider();
         };
@@ -199,14 +208,17 @@ impl Bucket {
 
     pub(super) fn store(&self) -> Result<AmazonS3, Error> {
         let options = self.client_options()?;
+        let signer = self.signer()?;
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.access.name)
             .with_region(self.signing_region())
             .with_endpoint(self.url())
-            .with_credentials(self.credentials()?)
+            .with_credentials(Arc::clone(&signer.credentials))
             .with_virtual_hosted_style_request(false)
             .with_client_options(options)
-            .with_http_connector(CheckedConnector)
+            .with_http_connector(Connector(signer))
+            // The engine deletes one object at a time, and some servers lack `DeleteObjects`.
+            .with_disable_bulk_delete(true)
             .with_retry(RetryConfig {
                 max_retries: 5,
                 retry_timeout: RETRY_PERIOD,
@@ -240,6 +252,19 @@ impl Bucket {
         Ok(())
     }
 
+    pub(super) fn endless_listing(&self) -> Option<String> {
+        const PAGES: usize = 4;
+
+        let store = self.store().ok()?;
+        let pages = listing::pages(&store, &self.access.prefix, Depth::Children)
+            .try_filter(|page| std::future::ready(!page.objects.is_empty()));
+        let listed = finish_within(
+            OPTIONAL_REQUEST_TIMEOUT,
+            pages.take(PAGES).try_collect::<Vec<_>>(),
+        )?;
+        Some(listed.err()?.to_string()).filter(|why| why.contains(holdfast_s3::listing::ENDLESS))
+    }
+
     pub(super) fn test_write(&self, name: &str) -> Option<object_store::Error> {
         const SIZE: usize = 4096;
 
@@ -258,25 +283,19 @@ impl Bucket {
     /// The key of any object under the exact prefix, other than the prefix's own directory marker.
     pub(super) fn any_key(&self) -> Result<Option<String>, Error> {
         let store = self.store()?;
-        let mut page_token = None;
         let runtime = request_runtime()?;
+        let directory_marker = self.access.prefix.trim_end_matches('/');
 
-        loop {
-            let options = PaginatedListOptions {
-                page_token,
-                ..PaginatedListOptions::default()
-            };
-            let page = runtime.block_on(store.list_paginated(Some(&self.access.prefix), options))?;
-
-            let mut objects = page.result.objects.into_iter();
-            let directory_marker = self.access.prefix.trim_end_matches('/');
+        let mut pages = pin!(listing::pages(&store, &self.access.prefix, Depth::All));
+        while let Some(page) = runtime.block_on(pages.try_next())? {
+            let mut objects = page.objects.into_iter();
             let found =
                 objects.find(|object| object.size > 0 || object.location.as_ref() != directory_marker);
-            page_token = page.page_token;
-            if found.is_some() || page_token.is_none() {
-                return Ok(found.map(|object| object.location.to_string()));
+            if let Some(object) = found {
+                return Ok(Some(object.location.to_string()));
             }
         }
+        Ok(None)
     }
 
     pub(super) fn client_options(&self) -> Result<ClientOptions, Error> {
@@ -300,6 +319,18 @@ impl Bucket {
             options.with_no_system_certificates(true),
             ClientOptions::with_root_certificate,
         ))
+    }
+}
+
+#[derive(Debug)]
+struct Connector(Signer);
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(WithChecksum {
+            inner: HttpClient::new(CheckedClient(super::read_timeout::connect(options)?)),
+            signer: self.0.clone(),
+        }))
     }
 }
 

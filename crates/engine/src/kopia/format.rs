@@ -161,8 +161,8 @@ impl Connection {
         };
         let bucket = LockableBucket::verify(&self.at)?;
 
-        let advice =
-            "Check that the access key has the permissions s3:PutObjectRetention and s3:GetObjectRetention";
+        let advice = "The next health probe tries again. If access is denied, give the access key the \
+            permissions s3:PutObjectRetention and s3:GetObjectRetention";
         let failed = |why: String| EngineError::new(ErrorClass::Failed, CONTEXT, why, advice);
 
         // Computed before listing: kopia locks any blob written later for at least as long.

@@ -56,7 +56,7 @@ fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
 
 fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     let key = super::reader::object_key(at.prefix(), blob)?;
-    let store = at.object_store().ok()?;
+    let store = at.s3_client().ok()?;
     let get = async { store.get(&key).await?.bytes().await };
 
     match finish_within(timeout, get)? {

@@ -9,13 +9,17 @@ use super::convert::listed_size;
 use super::layout::{self, Contents, LOCKS};
 use super::listing::CONCURRENT_READS;
 use super::tree_cache::TreeCache;
+use crate::backend::listing::{Depth, pages};
 use crate::diagnosis::{self, Response};
 use crate::{EngineError, ErrorClass, Location};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
+use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
+use object_store::{
+    Error, ListResult, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
+};
 use parking_lot::Mutex;
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use std::collections::BTreeMap;
@@ -34,7 +38,7 @@ const NOT_IMPLEMENTED: u16 = 501;
 
 /// A blocking client for one bucket and prefix.
 pub(super) struct Client {
-    store: Box<dyn ObjectStore>,
+    store: AmazonS3,
     runtime: Runtime,
     directory: Path,
     pub(super) at: Location,
@@ -57,7 +61,7 @@ impl Client {
 
         let store = at
             .with_region()
-            .object_store()
+            .s3_client()
             .map_err(|cause| unusable(cause.to_string()))?;
         let directory = Path::parse(at.prefix().trim_matches('/'))
             .map_err(|cause| unusable(format!("invalid prefix: {cause}")))?;
@@ -91,15 +95,28 @@ impl Client {
         }
     }
 
+    /// Collects what `select` returns for each page of a directory's listing.
+    fn list_pages<T>(
+        &self,
+        directory: &Path,
+        depth: Depth,
+        select: impl Fn(ListResult) -> Vec<T>,
+    ) -> Result<Vec<T>, Error> {
+        let prefix = match directory.as_ref() {
+            "" => String::new(),
+            name => format!("{name}/"),
+        };
+        self.runtime
+            .block_on(pages(&self.store, &prefix, depth).map_ok(select).try_concat())
+    }
+
     /// Lists, recursively, the objects whose name is an id, each with the attribute that `select` returns.
     fn list<T>(&self, directory: &Path, select: impl Fn(&ObjectMeta) -> T) -> RusticResult<Vec<(Id, T)>> {
-        let found = self.store.list(Some(directory)).try_filter_map(|meta| {
-            let id = meta.location.filename().and_then(|name| name.parse::<Id>().ok());
-            futures::future::ok(id.map(|id| (id, select(&meta))))
-        });
-        self.runtime
-            .block_on(found.try_collect())
-            .map_err(|cause| backend_error("Cannot list the prefix `{key}`.", directory, cause))
+        let with_id = |meta: &ObjectMeta| Some((meta.location.filename()?.parse().ok()?, select(meta)));
+        self.list_pages(directory, Depth::All, |page| {
+            page.objects.iter().filter_map(with_id).collect()
+        })
+        .map_err(|cause| backend_error("Cannot list the prefix `{key}`.", directory, cause))
     }
 
     /// Downloads the smallest index files concurrently, and serves them from memory while `work` runs.
@@ -235,16 +252,15 @@ impl Client {
 
     /// Classifies the contents of the prefix.
     pub(super) fn inspect(&self, context: &str) -> Result<Contents, EngineError> {
-        let contents = self.runtime.block_on(async {
-            let found = self.store.list_with_delimiter(Some(&self.directory)).await?;
-            let objects = found.objects.iter().map(|meta| &meta.location);
-            let names = objects
-                .chain(&found.common_prefixes)
+        let names = self.list_pages(&self.directory, Depth::Children, |page| {
+            let objects = page.objects.iter().map(|meta| &meta.location);
+            objects
+                .chain(&page.common_prefixes)
                 .filter_map(|path| path.filename().map(str::to_owned))
-                .collect();
-            // S3 has no empty directories.
-            layout::classify_names(names, |_| Ok(true))
+                .collect()
         });
+        // S3 has no empty directories.
+        let contents = names.and_then(|names| layout::classify_names(names, |_| Ok(true)));
         contents.map_err(|cause: Error| engine_error(context, &cause))
     }
 
@@ -252,9 +268,8 @@ impl Client {
     /// recent keys, since a creation in progress may need them.
     pub(super) fn remove_stale_keys(&self, context: &str) -> Result<(), EngineError> {
         let unreachable = |cause: Error| engine_error(context, &cause);
-        let keys: Vec<ObjectMeta> = self
-            .runtime
-            .block_on(self.store.list(Some(&self.child("keys"))).try_collect())
+        let keys = self
+            .list_pages(&self.child("keys"), Depth::All, |page| page.objects)
             .map_err(unreachable)?;
         if keys.is_empty() {
             return Ok(());

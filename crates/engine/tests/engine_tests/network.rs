@@ -126,3 +126,29 @@ pub fn reverse_proxy(
         io::copy(&mut server, &mut client).map(drop)
     })
 }
+
+/// Starts a reverse proxy that passes each page of a bucket's listing through `rewrite`.
+pub fn rewriting_proxy(
+    inner: SocketAddr,
+    rewrite: impl Fn(String) -> String + Clone + Send + 'static,
+) -> SocketAddr {
+    accept(move |mut client| {
+        let mut reader = BufReader::new(&client);
+        let (head, length) = read_head(&mut reader)?;
+        let mut server = TcpStream::connect(inner)?;
+        write!(server, "{}\r\nConnection: close\r\n\r\n", head.trim_end())?;
+        io::copy(&mut reader.take(length), &mut server)?;
+        if !head.contains("list-type=2") {
+            return io::copy(&mut server, &mut client).map(drop);
+        }
+
+        let response = read_request(&server)?;
+        let (head, page) = response.split_once("\r\n\r\n").unwrap_or_default();
+        let status = head.lines().next().unwrap_or_default();
+        write!(
+            client,
+            "{status}\r\nConnection: close\r\n\r\n{}",
+            rewrite(page.to_owned())
+        )
+    })
+}

@@ -26,6 +26,12 @@ struct LockedBucket {
 }
 
 impl LockedBucket {
+    fn set_default_retention(&self) {
+        let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        self.client.s3("PUT", "?object-lock=", &["-d", rule]).unwrap();
+    }
+
     fn new(server: SocketAddr) -> Self {
         let mut fixture = Fixture::empty();
         fixture.engine = EngineKind::Kopia;
@@ -177,6 +183,46 @@ fn governance_locks_can_be_disabled(server: SocketAddr) {
     assert_ne!(bucket.run(Operation::Probe, None).fingerprint().unwrap(), locked);
     let lock = bucket.client.s3("GET", "/a/kopia.blobcfg?retention=", &[]);
     assert!(lock.is_err(), "{lock:?}");
+}
+
+#[test]
+#[ignore = "needs kopia, s3-servers"]
+fn kopia_locks_are_extended_after_a_change_of_mode_on_minio() {
+    for (before, after) in [("GOVERNANCE", "COMPLIANCE"), ("COMPLIANCE", "GOVERNANCE")] {
+        let server = Server::start(Product::Minio, "us-east-1");
+        let mut bucket = LockedBucket::new(server.address);
+        bucket.connect(true);
+        bucket.back_up("before").taken();
+        bucket.set_retention(before, 24).unwrap();
+
+        let until = bucket.set_retention(after, 72).unwrap();
+
+        bucket.client.assert_data_is_locked("", until);
+        let format = bucket
+            .client
+            .s3("GET", "/a/kopia.blobcfg?retention=", &[])
+            .unwrap();
+        assert!(format.contains(after), "{format}");
+    }
+}
+
+#[test]
+#[ignore = "needs s3-servers"]
+fn restic_works_with_a_default_retention_period_on_minio() {
+    let server = Server::start(Product::Minio, "us-east-1");
+    let mut bucket = LockedBucket::new(server.address);
+    bucket.fixture.engine = EngineKind::Restic;
+    bucket.set_default_retention();
+    bucket.connect(true);
+
+    let taken = bucket.back_up("locked").taken().remove(0);
+
+    let lock = bucket.client.s3("GET", "/a/config?retention=", &[]).unwrap();
+    assert!(lock.contains("COMPLIANCE"), "{lock}");
+    bucket.fixture.directory("target", 0o755);
+    let item = restore_item(&bucket.fixture, &taken, Existing::Reject);
+    let run = bucket.run(Operation::Restore { item }, None);
+    assert_eq!(run.class(), None, "{}", run.message);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::http::uri::InvalidUri;
 use holdfast_api::ledger::BackupStoreSpec;
 use holdfast_core::reasons::Reason;
+use holdfast_s3::listing::{InvalidPage, next_token};
 use holdfast_s3::{ErrorDocument, region};
 use jiff::Timestamp;
 use object_store::aws::{AwsAuthorizer, AwsCredential};
@@ -60,8 +61,8 @@ pub enum RequestError {
     },
     #[error("the response is not an S3 object listing; check spec.endpoint: {0}")]
     NotAListing(quick_xml::DeError),
-    #[error("the S3 server truncated the listing without a continuation token")]
-    MissingToken,
+    #[error("the S3 server does not implement ListObjectsV2: {0}")]
+    InvalidPage(#[from] InvalidPage),
 }
 
 impl RequestError {
@@ -71,7 +72,7 @@ impl RequestError {
             Self::Response { status, .. } => {
                 status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS
             }
-            Self::InvalidUrl(_) | Self::Signing(_) | Self::NotAListing(_) | Self::MissingToken => false,
+            Self::InvalidUrl(_) | Self::Signing(_) | Self::NotAListing(_) | Self::InvalidPage(_) => false,
         }
     }
 }
@@ -267,12 +268,7 @@ struct ListedObject {
 /// Parses a `ListBucketResult`.
 fn parse_page(text: &str) -> Result<Page, RequestError> {
     let response: ListResponse = quick_xml::de::from_str(text).map_err(RequestError::NotAListing)?;
-    let next = response
-        .next_continuation_token
-        .filter(|token| response.is_truncated && !token.is_empty());
-    if response.is_truncated && next.is_none() {
-        return Err(RequestError::MissingToken);
-    }
+    let next = next_token(response.is_truncated, response.next_continuation_token)?;
 
     // Some servers ignore `encoding-type`.
     let is_encoded = response.encoding_type.as_deref() == Some("url");

@@ -1,13 +1,14 @@
 //! A resumable, paginated listing of one S3 bucket.
 //!
-//! Each page is summed before the next is requested, so memory use does not grow with the number of objects.
+//! Each page is summed before the next is requested, so only one key of each page stays in memory.
 //! After an error, the listing can resume from the last full page.
 
-use super::bucket::Pages;
+use super::bucket::{Pages, RequestError};
 use super::reason::ListingError;
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::Ledger;
 use holdfast_quota_core::inventory::{CompletedListing, ListingAccumulator, Scope, Sum};
+use holdfast_s3::listing::Cursor;
 use jiff::Timestamp;
 
 /// A listing in progress.
@@ -18,7 +19,7 @@ pub struct Listing {
     pub started_at: Timestamp,
     /// The last key that was seen.
     pub last_key: Option<String>,
-    token: Option<String>,
+    cursor: Cursor,
 }
 
 /// Whether more pages remain.
@@ -39,7 +40,7 @@ impl Listing {
             accumulator: ListingAccumulator::begin(ledger, scope, started_at),
             started_at,
             last_key: None,
-            token: None,
+            cursor: Cursor::default(),
         }
     }
 
@@ -50,16 +51,12 @@ impl Listing {
     /// [`Reason::OperationFailed`] if the request fails or the response is invalid. The listing is then unchanged.
     pub async fn read_page(&mut self, pages: &impl Pages) -> Result<PageOutcome, ListingError> {
         let failed = |message: String| ListingError::new(Reason::OperationFailed, message);
+        let cannot_list = |error: RequestError| failed(format!("cannot list the bucket: {error}"));
         let page = pages
-            .page(&self.prefix, self.token.clone())
+            .page(&self.prefix, self.cursor.token.clone())
             .await
-            .map_err(|error| failed(format!("cannot list the bucket: {error}")))?;
+            .map_err(cannot_list)?;
 
-        if page.next.is_some() && page.next == self.token {
-            return Err(failed(
-                "cannot list the bucket: the S3 server repeated a continuation token".to_owned(),
-            ));
-        }
         let mut keys = page.objects.iter().map(|object| &object.key);
         if let Some(key) = keys.find(|key| !self.is_in_prefix(key)) {
             return Err(failed(format!(
@@ -68,6 +65,11 @@ impl Listing {
             )));
         }
 
+        let last_key = page.objects.last().map(|object| object.key.as_str());
+        self.cursor
+            .advance(last_key, page.next)
+            .map_err(|fault| cannot_list(fault.into()))?;
+
         for object in &page.objects {
             self.accumulator
                 .object(&object.key, object.bytes, object.modified);
@@ -75,9 +77,8 @@ impl Listing {
         if let Some(last) = page.objects.last() {
             self.last_key = Some(last.key.clone());
         }
-        self.token = page.next;
 
-        Ok(if self.token.is_some() {
+        Ok(if self.cursor.token.is_some() {
             PageOutcome::More
         } else {
             PageOutcome::End

@@ -459,7 +459,7 @@ async fn invalid_responses_fail_the_listing() {
     let same = page("tenant-a/x", Some("t"));
     assert_eq!(looping.read_page(&same).await, Ok(PageOutcome::More));
     let error: ListingError = looping.read_page(&same).await.expect_err("a repeated token");
-    assert!(error.message.contains("repeated a continuation token"), "{error}");
+    assert!(error.message.contains("repeats a page"), "{error}");
     let error = walk()
         .read_page(&page("tenant-b/x", None))
         .await

@@ -27,7 +27,8 @@ const NEXTEST: &str = "0.9.132";
 const PROMETHEUS: &str = "2.34.0";
 const SEAWEEDFS: &str = "4.18";
 const GARAGE: &str = "2.2.0";
-const MINIO: &str = "2025.01.20.14.49.07";
+/// The last release that requires `Content-MD5` for Object Lock, as Storj does.
+const MINIO: &str = "2024.12.18.13.15.44";
 const MINIO_CLIENT: &str = "2025.08.13.08.35.41";
 const AZURITE: &str = "3.35.0";
 const FAKE_GCS_SERVER: &str = "1.56.1";

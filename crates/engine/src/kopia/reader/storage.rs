@@ -1,12 +1,13 @@
 //! The storage from which the engine reads a Kopia repository without kopia: a directory or S3, with a download limit.
 
+use crate::backend::listing::{self, Depth};
 use crate::disk_cache::DiskCache;
 use crate::kopia::Connection;
 use crate::{Location, activity, diagnosis};
+use futures::TryStreamExt as _;
 use holdfast_kopia_format::{Blob, DirectoryStorage, Error, FORMAT_BLOB, METADATA_PACK, Storage};
 use object_store::ObjectStoreExt as _;
 use object_store::aws::AmazonS3;
-use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path;
 use parking_lot::Mutex;
 use std::fmt::Display;
@@ -81,32 +82,22 @@ impl Storage for BucketStorage {
     fn list(&self, prefix: &str) -> Result<Vec<Blob>, Error> {
         let prefix = format!("{}{prefix}", self.prefix);
         let mut blobs = Vec::new();
-        let mut page_token = None;
 
-        loop {
-            let options = PaginatedListOptions {
-                page_token,
-                // Other repositories may be below this one.
-                delimiter: Some("/".into()),
-                ..PaginatedListOptions::default()
-            };
-            let page = self
-                .runtime
-                .block_on(self.store.list_paginated(Some(&prefix), options))
-                .map_err(|cause| failed(diagnosis::with_root_cause(&cause)))?;
-            blobs.extend(page.result.objects.iter().filter_map(|object| {
+        // Other repositories may be below this one.
+        let listed = listing::pages(&self.store, &prefix, Depth::Children).try_for_each(|page| {
+            blobs.extend(page.objects.iter().filter_map(|object| {
                 let name = object.location.as_ref().strip_prefix(&self.prefix)?;
                 Some(Blob {
                     name: name.to_owned(),
                     bytes: object.size,
                 })
             }));
-
-            page_token = page.page_token;
-            if page_token.is_none() {
-                return Ok(blobs);
-            }
-        }
+            futures::future::ok(())
+        });
+        self.runtime
+            .block_on(listed)
+            .map_err(|cause| failed(diagnosis::with_root_cause(&cause)))?;
+        Ok(blobs)
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {

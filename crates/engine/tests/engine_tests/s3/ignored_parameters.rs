@@ -83,6 +83,38 @@ fn bucket_with_object_lock_is_locked() {
 }
 
 #[test]
+fn extension_continues_after_the_error_of_an_object() {
+    let enabled =
+        "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
+    let (record, writes) = channel();
+    let server = http(move |request| {
+        if request.starts_with("PUT /repository/p0?") {
+            return (403, "<Error><Code>AccessDenied</Code></Error>".to_owned());
+        }
+        if request.starts_with("PUT ") {
+            record.send(()).unwrap();
+        }
+        (200, enabled.to_owned())
+    });
+    let fake = FakeKopia::new();
+    let blobs: Vec<_> = (0..200)
+        .map(|number| format!("{{\"id\":\"p{number}\"}}"))
+        .collect();
+    fake.responses("blob-list", &[success(&format!("[\n{}\n]\n", blobs.join(",\n")))]);
+    let mut engine = fake.engine();
+    engine.format.blob_retention = Some(("COMPLIANCE".to_owned(), 86_400));
+    let at = Location::S3(bucket(server, "repository", ""));
+
+    let (_, message) = class(engine.open(&at, &password()).unwrap().extend_locks(TIMEOUT));
+
+    assert_eq!(writes.try_iter().count(), 199);
+    assert!(
+        message.contains("1 of 200 objects failed, such as HTTP 403 AccessDenied for p0"),
+        "{message}"
+    );
+}
+
+#[test]
 fn maintenance_that_extends_locks_needs_object_lock_too() {
     let fake = FakeKopia::new();
     let mut status: Value = serde_json::from_str(&recorded("status").stdout).unwrap();
@@ -109,7 +141,7 @@ fn listing_that_ignores_a_parameter_is_an_error() {
         ),
         (
             "<IsTruncated>true</IsTruncated><NextContinuationToken>a+b=</NextContinuationToken>",
-            "truncated",
+            "repeats a page",
         ),
         (
             "<IsTruncated>false</IsTruncated><Contents><Key>other/keys</Key><Size>1</Size>\

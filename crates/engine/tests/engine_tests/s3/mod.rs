@@ -5,6 +5,7 @@
 mod conditional_writes;
 mod ignored_parameters;
 mod kopia_restores;
+mod listings;
 mod prefetch;
 mod proxy;
 mod recorded_errors;

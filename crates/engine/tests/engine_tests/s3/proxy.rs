@@ -2,7 +2,7 @@
 
 use super::{bucket, serve};
 use crate::conformance::{Fixture, back_up, password};
-use crate::network::limit_bodies;
+use crate::network::{limit_bodies, reverse_proxy};
 use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
@@ -47,4 +47,29 @@ fn kopia_reports_the_body_limit() {
 #[test]
 fn restic_reports_the_body_limit() {
     body_limit_is_reported(&Restic);
+}
+
+/// AWS requires a signed checksum if the bucket has a default retention period. NetApp ONTAP lacks `DeleteObjects`.
+#[test]
+fn restic_works_with_required_checksums_and_without_bulk_deletion() {
+    let fixture = Fixture::new();
+    fs::create_dir_all(fixture.repository()).unwrap();
+    let proxy = reverse_proxy(serve(fixture.repository().parent().unwrap()), |request, _| {
+        let has_checksum =
+            request.contains("\ncontent-md5: ") && request.contains("signedheaders=content-md5;");
+        if request.starts_with("put ") && !has_checksum {
+            return Some("400 Bad Request");
+        }
+        request.starts_with("post ").then_some("405 Method Not Allowed")
+    });
+    let at = Location::S3(bucket(proxy, "repository", ""));
+
+    let mut repository = Restic.initialize(&at, &password()).unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one"]);
+    repository.delete(&[taken[0].id.clone()]).unwrap();
+
+    assert_eq!(repository.list().unwrap().snapshots, []);
+    drop(repository);
+    let locks = fs::read_dir(fixture.repository().join("locks"));
+    assert_eq!(locks.into_iter().flatten().count(), 0);
 }

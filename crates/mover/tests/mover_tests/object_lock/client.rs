@@ -3,7 +3,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::{SignedDuration, Timestamp};
-use sha2::{Digest as _, Sha256};
+use md5::{Digest as _, Md5};
 use std::process::Command;
 
 /// The secret of the access key `key-id`.
@@ -71,10 +71,7 @@ impl Client {
         let shorter = format!(
             "<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{soon:.0}</RetainUntilDate></Retention>"
         );
-        let checksum = format!(
-            "x-amz-checksum-sha256: {}",
-            BASE64_STANDARD.encode(Sha256::digest(&shorter))
-        );
+        let checksum = format!("content-md5: {}", BASE64_STANDARD.encode(Md5::digest(&shorter)));
         let mut deleted = 0;
         let mut denied = 0;
         for version in elements(&listing, "Version") {
