@@ -131,6 +131,8 @@ pub struct CatalogStatus {
     pub scan_due: Option<ScanDue>,
     /// Start time of the last complete scan.
     pub last_scan_started_at: Option<Timestamp>,
+    /// When the repository was first reached at another location. That location may lack earlier backups.
+    pub moved_at: Option<Timestamp>,
     /// ConfigMaps that record retained backups. Used to detect their loss.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub journal_config_maps: Vec<String>,

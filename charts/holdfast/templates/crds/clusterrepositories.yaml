@@ -2765,6 +2765,13 @@ spec:
                     format: date-time
                     nullable: true
                     type: string
+                  movedAt:
+                    description: >-
+                      When the repository was first reached at another location. That location may
+                      lack earlier backups.
+                    format: date-time
+                    nullable: true
+                    type: string
                   otherClusters:
                     description: >-
                       IDs of other clusters that have backups here, at most 16. Those backups are

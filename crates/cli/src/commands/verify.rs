@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
+use holdfast_core::units;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
@@ -21,7 +23,7 @@ use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
-use crate::terminal::{output, spinner, submit};
+use crate::terminal::{choose, output, spinner, submit};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -46,7 +48,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
 /// Requests the checks of the selected PVCs, waits for them and prints their results.
 ///
 /// # Errors
-/// Fails if a check finds damage or cannot run, if a PVC has no backup, or if `deadline` passes.
+/// Fails if a check finds damage or cannot run, if a PVC has no backup or has lost one, or if `deadline` passes.
 async fn check_backups(
     connection: &Connection,
     target: &SelectedPolicy,
@@ -58,27 +60,48 @@ async fn check_backups(
     objects::patch::<SnapshotPolicy>(connection, &name, &patch, RequestMode::Persist).await?;
 
     tell!("policy/{name}: Verifying the backups.");
-    let report = wait(connection, target, deadline).await?;
+    let mut report = wait(connection, target, deadline).await?;
     output::print(&report.lines)?;
-    note_former_repositories(connection, target).await;
+
+    // The checks read only the backups that the repository has. A scan finds the others, such as after a move.
+    choose::wait_for_lists(connection, None, deadline, "").await;
+    // A failed list must not hide the result of the checks.
+    let listed = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await;
+    let mut backups = listed.unwrap_or_default();
+    backups.retain(|backup| {
+        snapshots::taken_by(backup) == target.policy.metadata.name
+            && target.selects(snapshots::pvc(backup))
+            && snapshots::id(backup).is_some()
+    });
+    note_former_repositories(&backups, target);
+    report.problems.extend(vanished(connection, &backups));
 
     ensure!(report.problems.is_empty(), "{}", report.problems.join("\n"));
     Ok(())
 }
 
-/// Names the repositories that the policy has left, and that still have backups of the selected PVCs.
-async fn note_former_repositories(connection: &Connection, target: &SelectedPolicy) {
-    // A failed list must not hide the result of the checks.
-    let backups = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await;
+/// Describes the backups that are missing from their repository, if there are any.
+fn vanished(connection: &Connection, backups: &[Snapshot]) -> Option<String> {
+    let mut missing = backups.iter().filter(|backup| {
+        conditions::is_true(backup.conditions(), conditions::VANISHED)
+            && backup.metadata.deletion_timestamp.is_none()
+    });
+    let first = missing.next()?.name_any();
+    Some(format!(
+        "the repository lacks {}, such as snapshot/{first}: run `{}`",
+        units::count(missing.count() + 1, "backup"),
+        Command::new("doctor").namespace(&connection.namespace)
+    ))
+}
+
+/// Names the repositories that the policy has left, and that still have some of the `backups`.
+fn note_former_repositories(backups: &[Snapshot], target: &SelectedPolicy) {
     let is_used = |recorded: &RepositoryRef| {
         let mut used = target.policy.spec.repository_refs();
         used.any(|used| (used.kind, &used.name) == (recorded.kind, &recorded.name))
     };
     let names: BTreeSet<_> = backups
         .iter()
-        .flatten()
-        .filter(|backup| snapshots::taken_by(backup) == target.policy.metadata.name)
-        .filter(|backup| target.selects(snapshots::pvc(backup)) && snapshots::id(backup).is_some())
         .filter_map(snapshots::repository_ref)
         .filter(|repository| !is_used(repository))
         .map(|repository| printable(&repository.name))

@@ -312,6 +312,9 @@ impl<'a> Subject<'a> {
                 facts.push(Fact::Reports(former, Reason::PvcMissing.into()))
             }
             Some(Reason::PolicyNotReady) => facts.extend(policy.map(Fact::NotReady)),
+            Some(Reason::SnapshotVanished) if reason.is(Reason::SnapshotsDamaged) => {
+                facts.push(self.shared_fact(repository, Reason::SnapshotVanished))
+            }
             Some(Reason::RepositoryNotReady | Reason::MaintenancePending | Reason::SnapshotVanished) => {
                 facts.extend(repository.map(Fact::NotReady))
             }

@@ -22,6 +22,7 @@ mod long_backups;
 mod lost_disks;
 mod moved_workloads;
 mod moves;
+mod new_location;
 mod off_site_copies;
 mod one_history;
 pub mod other_controllers;

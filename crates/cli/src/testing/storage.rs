@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 
 use super::{Fault, Op, TestEnv};
 
-const NAS: &str = "repositories/nas";
-const NEW: &str = "repositories/new";
+pub(super) const NAS: &str = "repositories/nas";
+pub(super) const NEW: &str = "repositories/new";
 const PVC: &str = "persistentvolumeclaims/data";
 
 /// Creates the repository object `key` like [`NAS`], with a merge patch for its spec.
-async fn connect(env: &TestEnv, key: &str, patch: Value) {
+pub(super) async fn connect(env: &TestEnv, key: &str, patch: Value) {
     let mut spec = env.get(NAS)["spec"].take();
     if key.starts_with("cluster") {
         spec["allowedNamespaces"] = json!({ "all": true });
@@ -24,11 +24,11 @@ async fn connect(env: &TestEnv, key: &str, patch: Value) {
     env.settle().await;
 }
 
-fn bucket(name: &str) -> Value {
+pub(super) fn bucket(name: &str) -> Value {
     json!({ "backend": { "s3": { "bucket": name } }, "create": { "enabled": true } })
 }
 
-async fn point_policy_at(env: &TestEnv, key: &str) {
+pub(super) async fn point_policy_at(env: &TestEnv, key: &str) {
     let object = env.get(key);
     let reference = json!({ "kind": object["kind"], "name": object["metadata"]["name"] });
     env.put(
@@ -53,14 +53,14 @@ async fn scan(env: &TestEnv, key: &str) {
 }
 
 /// Backs up a volume that has only this file, and returns the name of the Snapshot.
-async fn back_up(env: &TestEnv, file: &str) -> String {
+pub(super) async fn back_up(env: &TestEnv, file: &str) -> String {
     env.set_files("data", &[(file, 1 << 30)]);
     env.ok("backup wiki").await;
     env.settle().await;
     env.names("snapshots").pop().unwrap()
 }
 
-async fn keep_only_latest(env: &TestEnv) {
+pub(super) async fn keep_only_latest(env: &TestEnv) {
     env.put("snapshotpolicies/wiki", json!({ "spec": { "retention": null } }));
     env.put(
         "snapshotpolicies/wiki",
@@ -70,7 +70,7 @@ async fn keep_only_latest(env: &TestEnv) {
 }
 
 /// How many stored backups have this file, in all repositories.
-fn stored(env: &TestEnv, file: &str) -> usize {
+pub(super) fn stored(env: &TestEnv, file: &str) -> usize {
     let mut count = 0;
     env.edit_backups(|backup| count += usize::from(backup.files.contains_key(file)));
     count

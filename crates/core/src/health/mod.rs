@@ -96,7 +96,7 @@ pub struct Protection {
     pub failures: Vec<Evidence>,
     /// What keeps backups from starting.
     pub waits: Vec<Evidence>,
-    /// Damage that the last verification found.
+    /// Damage that the last verification found, or a backup that its repository lacks.
     pub damage: Option<Evidence>,
     /// A restore test whose last run failed.
     pub failed_test: Option<Evidence>,
@@ -206,6 +206,9 @@ impl Problem {
                 None => format!("The backups of PVC {pvc} shrank, so data may be missing."),
             },
             (Kind::Held, _) => format!("Backups of PVC {pvc} are kept, because their deletion is held."),
+            (Kind::Damaged, Some(Reason::SnapshotVanished)) => {
+                format!("Backups of PVC {pvc} are missing from their repository.")
+            }
             (Kind::Damaged, _) => format!("Backups of PVC {pvc} are damaged."),
             (Kind::Blocked, Some(Reason::QuotaExceeded)) => {
                 format!("Backups of PVC {pvc} are blocked by quota.")

@@ -2,6 +2,7 @@
 //! (`docs/design/history.md#storage`).
 
 use super::index::Protection;
+use super::vanished::ran_during_move;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{CachedNamespace, keys};
 use crate::context::{Context, Error};
@@ -53,7 +54,7 @@ pub async fn follow_storage(ctx: &Context, view: &SnapshotView) -> Result<bool, 
         return Ok(false);
     }
 
-    if condition.is_some() {
+    if condition.is_some() || moved.as_ref().is_some_and(|owner| ran_during_move(view, owner)) {
         // A replica may lack the backup.
         request_scan(ctx, reader.as_deref()).await?;
     }

@@ -64,8 +64,23 @@ fn must_be_listed(view: &SnapshotView, scan: &Scan<'_>) -> bool {
         && !view.is_vanished()
         && pin_is_older_than(view, scan.started)
         && view.recorded_unique_id() == Some(scan.unique_id)
-        && recorded_at(view).is_some_and(|time| time + MIN_AGE < scan.started)
+        && recorded_at(view).is_some_and(|time| match move_after(view, scan.repository) {
+            // Nothing but the copy, which is complete, brings such a backup to the new location.
+            Some(_) => time <= scan.started,
+            None => time + MIN_AGE < scan.started,
+        })
         && !scan.in_flight.contains(id)
+}
+
+/// When the repository moved to its present location, if the Snapshot is older than that.
+fn move_after(view: &SnapshotView, repository: &RepositoryView) -> Option<Timestamp> {
+    let moved_at = repository.status.catalog.as_ref()?.moved_at?;
+    (view.metadata.creation_timestamp.as_ref()?.0 < moved_at).then_some(moved_at)
+}
+
+/// Whether the backup was still running when its repository moved, so that the scan of the new location did not cover it.
+pub(super) fn ran_during_move(view: &SnapshotView, repository: &RepositoryView) -> bool {
+    move_after(view, repository).is_some_and(|moved_at| recorded_at(view) > Some(moved_at))
 }
 
 /// The latest time at which the snapshot was known to exist.
@@ -127,8 +142,8 @@ pub async fn mark(
         let note = format!(
             "{reported} backups are missing from the repository although their Snapshot objects were \
              not deleted. They are marked Vanished and no longer count for retention; nothing is \
-             deleted as a result. Check whether the bucket was rolled back or emptied, or another tool \
-             deletes from it."
+             deleted as a result. Check whether the bucket was rolled back or emptied, is an outdated \
+             copy, or another tool deletes from it."
         );
         ctx.events
             .warn(view, Reason::SnapshotVanished, &note, "CheckRepository")
@@ -141,7 +156,7 @@ fn message(snapshot: &SnapshotView, repository: &str) -> String {
     format!(
         "Snapshot {} was missing from a listing of {repository} although this object was not deleted. It no \
          longer counts for retention. Scan the repository again. If the backup is still missing, check whether the \
-         bucket was rolled back or changed by another tool. If the data is permanently lost, delete this object.",
+         bucket is an outdated copy, or was changed by another tool. If the data is permanently lost, delete this object.",
         snapshot.snapshot_id().unwrap_or_default()
     )
 }

@@ -6,7 +6,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::retention::ended_at;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::targets::Target;
-use holdfast_api::conditions::{self, HasConditions as _, READY, SOURCES_READY, VERIFIED};
+use holdfast_api::conditions::{self, HasConditions as _, READY, SOURCES_READY, VANISHED, VERIFIED};
 use holdfast_api::health::PvcHealth;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
@@ -31,7 +31,7 @@ pub fn observe(
     let mut protection = Protection {
         since: covered_since(cache, target, attempts, now),
         is_suspended: policy.spec.suspend || repository.is_some_and(|view| view.spec.suspend),
-        damage: damage(target, repository),
+        damage: damage(target, repository).or_else(|| attempts.iter().find_map(|view| vanished(view))),
         failed_test: failed_test(cache, policy),
         ..Protection::default()
     };
@@ -246,6 +246,16 @@ fn damage(target: &Target, repository: Option<&RepositoryView>) -> Option<Eviden
     let concerns_target =
         target.is_whole_policy() || runs.any(|(key, run)| key.ends_with(&suffix) && run.damage.is_some());
     concerns_target.then_some(found)
+}
+
+/// The evidence that the repository lacks the Snapshot's backup, until a user deletes the Snapshot.
+fn vanished(view: &SnapshotView) -> Option<Evidence> {
+    let condition = conditions::get(view.conditions(), VANISHED)?;
+    (view.is_vanished() && view.metadata.deletion_timestamp.is_none()).then(|| Evidence {
+        cause: Some(Reason::SnapshotVanished),
+        snapshot: view.metadata.name.clone(),
+        ..Evidence::since(condition.last_transition_time.0)
+    })
 }
 
 fn is_damage(evidence: &Evidence) -> bool {

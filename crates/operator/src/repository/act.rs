@@ -202,9 +202,15 @@ async fn record_connection(
 
     report::write(ctx, facts, RepositoryReason::Connected, message, now, |status| {
         let catalog = status.catalog.take().unwrap_or_default();
-        status.catalog = Some(scan::after_connect(catalog, snapshots, settings, now));
+        let catalog = status
+            .catalog
+            .insert(scan::after_connect(catalog, snapshots, settings, now));
+        let storage = binned::storage_id(view);
+        if status.storage.as_ref().is_some_and(|earlier| *earlier != storage) {
+            scan::after_move(catalog, now);
+        }
         status.unique_id = Some(connection.unique_id);
-        status.storage = Some(binned::storage_id(view));
+        status.storage = Some(storage);
         status.connection = Some(ConnectionStatus {
             failures: 0,
             next_attempt_at: None,

@@ -224,6 +224,13 @@ pub fn after_connect(
     catalog
 }
 
+/// Schedules a scan of the repository's new location at once. Commands wait for it, because a copy can lack backups.
+pub fn after_move(catalog: &mut CatalogStatus, now: Timestamp) {
+    catalog.moved_at = Some(now);
+    catalog.scan_due = Some(ScanDue { since: now, at: now });
+    mark_incomplete(catalog, ALL_NAMESPACES, None, None, now);
+}
+
 /// Decides when to scan. `requested` is the value of the scan annotation and `interval` the refresh interval.
 #[must_use]
 pub fn next_scan(

@@ -119,6 +119,7 @@ fn label(problem: &Problem) -> &str {
         Some(Kind::Recreated) => "Re-created",
         Some(Kind::Shrunk) => "Shrunk",
         Some(Kind::Held) => "Deletion held",
+        Some(Kind::Damaged) if cause(problem) == Some(Reason::SnapshotVanished) => "Backups vanished",
         Some(Kind::Damaged) => "Damaged",
         Some(Kind::Blocked) if cause(problem) == Some(Reason::QuotaExceeded) => "Blocked by quota",
         Some(Kind::Blocked) => "Blocked",

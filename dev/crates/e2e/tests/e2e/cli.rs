@@ -6,6 +6,7 @@ mod damage;
 mod first_use;
 mod lost_namespace;
 mod moves;
+mod new_bucket;
 mod obstacles;
 mod progress;
 mod protect;
