@@ -47,7 +47,7 @@ async fn guide_moves_a_repository_to_another_bucket() -> Result<()> {
     let copy = if engine == Engine::Kopia {
         commands(GUIDE, "Copy a Kopia repository")?
     } else {
-        let address = reader.forward(&servers, "s3", testkit::PORT).await?;
+        let address = reader.forward(&servers, "archive", testkit::PORT).await?;
         format!(
             "unset AWS_CA_BUNDLE
              rclone config create s3 s3 provider=Other env_auth=true no_check_bucket=true endpoint=http://{address}\n{}",
