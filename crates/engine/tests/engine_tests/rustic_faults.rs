@@ -94,7 +94,7 @@ impl Shared {
         for pack in packs {
             fs::remove_file(pack).unwrap();
         }
-        self.restic(&["repair", "index"]);
+        self.restic(&["rebuild-index"]);
     }
 }
 
