@@ -581,8 +581,8 @@ fn predicate_can_read_the_cache_while_a_watch_event_waits() {
         let matching = cache.repositories_matching(|view| {
             let writer = std::sync::Arc::clone(&cache);
             std::thread::spawn(move || writer.apply(Change::Set(policy("r")), at(1)));
-            // A plain read fails as soon as the writer is waiting.
-            while cache.state.try_read().is_some() {
+            // An upgradable read fails as soon as the writer is waiting.
+            while cache.state.try_upgradable_read().is_some() {
                 std::thread::yield_now();
             }
             cache.repository(&view.key).is_some()

@@ -258,6 +258,9 @@ impl<'a> RequestInfo<'a> {
     /// Converts `error` into a message with a suggested fix.
     pub fn failed(&self, error: kube::Error) -> anyhow::Error {
         let Self { verb, plural, .. } = self;
+        if let kube::Error::BuildRequest(kube::core::request::Error::Validation(why)) = &error {
+            return anyhow!("cannot {verb} {plural}: {why}; correct the name");
+        }
         let kube::Error::Api(status) = &error else {
             return anyhow!(
                 "cannot {verb} {plural}: {}; check that the API server is reachable and that \

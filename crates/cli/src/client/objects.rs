@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures::StreamExt as _;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, WatchEvent, WatchParams};
-use kube::core::NamespaceResourceScope;
+use kube::core::{NamespaceResourceScope, request};
 use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
@@ -91,10 +91,11 @@ pub async fn list<K: Object>(
 /// Gets an object in the selected namespace, if it exists.
 pub async fn find<K: Object>(connection: &Connection, name: &str) -> Result<Option<K>> {
     let namespace = Some(connection.namespace.as_str());
-    scoped::<K>(connection, namespace)
-        .get_opt(name)
-        .await
-        .map_err(|error| failed("get", &K::plural(&()), namespace, error))
+    match scoped::<K>(connection, namespace).get_opt(name).await {
+        // No object has such a name, for example one with a slash.
+        Err(kube::Error::BuildRequest(request::Error::Validation(_))) => Ok(None),
+        found => found.map_err(|error| failed("get", &K::plural(&()), namespace, error)),
+    }
 }
 
 /// Like [`find`], but a missing object is an error.
