@@ -1,6 +1,7 @@
 //! Points a repository object at a copy of its storage (`docs/move-repository.md`).
 
 use holdfast_api::names;
+use holdfast_protocol::outcome::FailureClass;
 use serde_json::json;
 
 use super::storage::{NAS, NEW, back_up, bucket, connect, keep_only_latest, point_policy_at, stored};
@@ -83,6 +84,38 @@ async fn pvc_is_not_healthy_before_the_new_location_is_listed() {
     env.clear_faults();
     env.settle().await;
     env.ok("status").await.assert_has("Healthy");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_location_that_cannot_be_scanned_is_neither_healthy_nor_verified() {
+    let env = TestEnv::protected().await;
+    env.set_fault(Op::List, Fault::Fail(FailureClass::OperationFailed, "unreadable"));
+    switch_to(&env, COPY);
+
+    let verified = env.run("verify wiki").await;
+
+    assert_eq!(verified.assert_has("new location cannot be scanned").code, 1);
+    let status = env.run("status").await;
+    assert!(!status.text.contains("Healthy"), "{status}");
+
+    env.clear_faults();
+    env.advance("11m").await;
+    env.ok("verify wiki").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn repository_that_is_created_again_for_the_copy_has_moved_too() {
+    let env = TestEnv::protected().await;
+    copy_repository(&env).await;
+    back_up(&env, "v2").await;
+    let mut spec = env.get(NAS)["spec"].take();
+    spec["backend"]["s3"]["bucket"] = json!(COPY);
+
+    env.delete(NAS);
+    env.advance("5s").await;
+    env.put(NAS, json!({ "spec": spec }));
+
+    assert_eq!(vanished(&env).await, 1);
 }
 
 #[tokio::test(start_paused = true)]

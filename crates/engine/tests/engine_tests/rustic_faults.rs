@@ -137,6 +137,8 @@ fn backup_stores_a_directory_that_its_parent_lacks() {
     let damaged = shared.back_up("data", &[("file", b"text"), ("empty/", b"")]);
     shared.repository.delete(&[other.id]).unwrap();
     shared.lose(with_empty_tree);
+    let error = shared.repository.reclaim(Effort::Full, None).unwrap_err();
+    assert!(error.to_string().contains("`restic prune`"), "{error}");
 
     let next = shared.back_up("data", &[]);
 

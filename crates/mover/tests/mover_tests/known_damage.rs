@@ -207,6 +207,17 @@ fn restic_truncated_pack_keeps_its_readable_part() {
 }
 
 #[test]
+fn restic_backup_that_meets_a_lost_directory_repairs_it_although_no_damage_is_known() {
+    let (fixture, _, data) = with_large_file(EngineKind::Restic);
+    let packs = walk(&fixture.path("repository/data"));
+    for directories in packs.iter().filter(|path| path.is_file() && **path != data) {
+        fs::remove_file(directories).unwrap();
+    }
+
+    assert_restorable(&fixture, &back_up(&fixture, fixture.item("new")));
+}
+
+#[test]
 fn restic_lost_directories_and_index_are_written_again() {
     for lost in ["repository/data", "repository/index"] {
         let (fixture, ..) = with_large_file(EngineKind::Restic);

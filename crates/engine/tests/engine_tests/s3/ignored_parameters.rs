@@ -82,14 +82,15 @@ fn bucket_with_object_lock_is_locked() {
     );
 }
 
-#[test]
-fn extension_continues_after_the_error_of_an_object() {
+/// Extends the locks of 200 objects on a server that answers `error` to the requests that `fails` selects. Returns the
+/// message, and the number of objects that were locked.
+fn extend_with_errors(error: (u16, &'static str), fails: fn(&str) -> bool) -> (String, usize) {
     let enabled =
         "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>";
     let (record, writes) = channel();
     let server = http(move |request| {
-        if request.starts_with("PUT /repository/p0?") {
-            return (403, "<Error><Code>AccessDenied</Code></Error>".to_owned());
+        if fails(request) {
+            return (error.0, format!("<Error><Code>{}</Code></Error>", error.1));
         }
         if request.starts_with("PUT ") {
             record.send(()).unwrap();
@@ -106,10 +107,33 @@ fn extension_continues_after_the_error_of_an_object() {
     let at = Location::S3(bucket(server, "repository", ""));
 
     let (_, message) = class(engine.open(&at, &password()).unwrap().extend_locks(TIMEOUT));
+    (message, writes.try_iter().count())
+}
 
-    assert_eq!(writes.try_iter().count(), 199);
+#[test]
+fn extension_continues_after_the_error_of_an_object() {
+    let fails = |request: &str| request.starts_with("PUT /repository/p0?");
+
+    let (message, locked) = extend_with_errors((403, "AccessDenied"), fails);
+
+    assert_eq!(locked, 199);
     assert!(
         message.contains("1 of 200 objects failed, such as HTTP 403 AccessDenied for p0"),
+        "{message}"
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn extension_stops_during_an_outage() {
+    // The server would accept the last objects.
+    let fails = |request: &str| request.contains("?retention") && !request.contains("/p199?");
+
+    let (message, locked) = extend_with_errors((503, "SlowDown"), fails);
+
+    assert_eq!(locked, 0);
+    assert!(
+        message.contains("200 of 200 objects failed, such as HTTP 503 SlowDown"),
         "{message}"
     );
 }
