@@ -8,6 +8,8 @@ use crate::repository::{Engine, RepositoryPhase, RepositorySpec, RepositoryStatu
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
+const UNSCANNED_MOVE: &str = "The repository has moved, and its new location cannot be scanned. An administrator finds the cause in its status.";
+
 /// The state of a namespace's list of backups in one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Listing {
@@ -78,10 +80,14 @@ impl Listing {
 
         // Whatever made a failed scan necessary may concern any namespace.
         if catalog.is_some_and(|catalog| catalog.failures > 0) || (needs_scan && !can_scan(status)) {
-            Self::Failed(
+            let moved_at = catalog.and_then(|catalog| catalog.moved_at);
+            let scanned_at = catalog.and_then(|catalog| catalog.last_refresh_at);
+            let message = if moved_at.is_some() && moved_at >= scanned_at {
+                UNSCANNED_MOVE
+            } else {
                 "The repository cannot be scanned. An administrator finds the cause in its status."
-                    .to_owned(),
-            )
+            };
+            Self::Failed(message.to_owned())
         } else if let Some(error) = awaiting.get(namespace).and_then(|gap| gap.error) {
             Self::Failed(format!(
                 "The operator cannot create Snapshots, and tries again every ten minutes: {error}"
@@ -105,6 +111,12 @@ impl Listing {
     #[must_use]
     pub fn is_pending(&self) -> bool {
         matches!(self, Self::Pending(_))
+    }
+
+    /// Whether no scan of the repository's new location has succeeded, so that it may lack any backup.
+    #[must_use]
+    pub fn is_unscanned_move(&self) -> bool {
+        self.cause() == Some(UNSCANNED_MOVE)
     }
 
     /// Whether backups of this PVC may be missing from the list.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::shared::RepositoryRef;
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
@@ -14,6 +14,7 @@ use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
+use crate::backups::catalog::incomplete_lists;
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::snapshots;
 use crate::client::clock;
@@ -23,7 +24,7 @@ use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
-use crate::terminal::{choose, output, spinner, submit};
+use crate::terminal::{output, spinner, submit};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -63,8 +64,9 @@ async fn check_backups(
     let mut report = wait(connection, target, deadline).await?;
     output::print(&report.lines)?;
 
-    // The checks read only the backups that the repository has. A scan finds the others, such as after a move.
-    choose::wait_for_lists(connection, None, deadline, "").await;
+    report
+        .problems
+        .extend(unscanned(connection, target, deadline).await);
     // A failed list must not hide the result of the checks.
     let listed = objects::list::<Snapshot>(connection, Some(&connection.namespace), None).await;
     let mut backups = listed.unwrap_or_default();
@@ -78,6 +80,41 @@ async fn check_backups(
 
     ensure!(report.problems.is_empty(), "{}", report.problems.join("\n"));
     Ok(())
+}
+
+/// Waits for the scans of the policy's repositories, because the checks read only the backups that a repository has.
+/// Describes each repository that may lack others.
+async fn unscanned(
+    connection: &Connection,
+    target: &SelectedPolicy,
+    deadline: Option<Instant>,
+) -> Vec<String> {
+    let mut has_waited = false;
+    loop {
+        let mut lists = incomplete_lists(connection).await.unwrap_or_default();
+        lists.retain(|list| {
+            uses(target, list.kind, &list.name)
+                && (list.listing.is_pending() || list.listing.is_unscanned_move())
+        });
+        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        if is_late || !lists.iter().any(|list| list.listing.is_pending()) {
+            let problems = lists.iter().map(|list| {
+                let (name, cause) = (printable(&list.name), list.listing.cause().unwrap_or_default());
+                format!("cannot check whether repository {name} has every backup. {cause}")
+            });
+            return problems.collect();
+        }
+
+        if !std::mem::replace(&mut has_waited, true) {
+            tell!("Waiting for the repository to list the backups.");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn uses(target: &SelectedPolicy, kind: RepositoryKind, name: &str) -> bool {
+    let mut used = target.policy.spec.repository_refs();
+    used.any(|used| used.kind == kind && used.name == name)
 }
 
 /// Describes the backups that are missing from their repository, if there are any.
@@ -96,14 +133,10 @@ fn vanished(connection: &Connection, backups: &[Snapshot]) -> Option<String> {
 
 /// Names the repositories that the policy has left, and that still have some of the `backups`.
 fn note_former_repositories(backups: &[Snapshot], target: &SelectedPolicy) {
-    let is_used = |recorded: &RepositoryRef| {
-        let mut used = target.policy.spec.repository_refs();
-        used.any(|used| (used.kind, &used.name) == (recorded.kind, &recorded.name))
-    };
     let names: BTreeSet<_> = backups
         .iter()
         .filter_map(snapshots::repository_ref)
-        .filter(|repository| !is_used(repository))
+        .filter(|repository| !uses(target, repository.kind, &repository.name))
         .map(|repository| printable(&repository.name))
         .collect();
 

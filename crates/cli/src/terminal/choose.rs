@@ -37,22 +37,6 @@ pub async fn wait_for_scan(
     repository: Option<&str>,
     deadline: Option<Instant>,
 ) -> bool {
-    wait_for_lists(
-        connection,
-        repository,
-        deadline,
-        " To start at once, name a Snapshot.",
-    )
-    .await
-}
-
-/// Like [`wait_for_scan`], with another `hint` at the end of the message.
-pub async fn wait_for_lists(
-    connection: &Connection,
-    repository: Option<&str>,
-    deadline: Option<Instant>,
-    hint: &str,
-) -> bool {
     let deadline = limited(deadline);
     let mut has_waited = false;
 
@@ -68,7 +52,7 @@ pub async fn wait_for_lists(
         }
 
         if !has_waited {
-            tell!("Waiting for the repository to list the backups.{hint}");
+            tell!("Waiting for the repository to list the backups. To start at once, name a Snapshot.");
             has_waited = true;
         }
         sleep(SCAN_POLL_INTERVAL).await;

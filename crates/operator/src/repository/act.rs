@@ -5,16 +5,19 @@ use super::decide::{CONNECTED, Connection, RepositoryStep, failed_reason, last_m
 use super::observe::{RepositoryFacts, job_name};
 use super::reason::RepositoryReason;
 use super::{health, object_lock, report};
+use crate::cache::Term;
 use crate::cache::views::RepositoryView;
 use crate::catalog;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, MoverJob, Owner, StartError, UNEXPECTED_RESULT, short_hash};
 use crate::repository_state::scan::{self, ConnectionSettings, ScanRequest};
+use crate::repository_state::storage::Address;
 use crate::repository_state::{access, binned, status};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
 use holdfast_api::repository::{ConnectionStatus, Create, MaintenanceOwner, StorageStats, StoredSize};
 use holdfast_core::repository::health as core_health;
+use holdfast_protocol::ids::RepositoryId;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{KopiaFormat, Operation};
 use holdfast_runtime::condition_set::ConditionSet;
@@ -181,6 +184,19 @@ fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
     (format != KopiaFormat::default()).then_some(format)
 }
 
+/// Whether the repository had another location than `storage`. For an object that was created again, only its Snapshots know.
+fn was_elsewhere(ctx: &Context, view: &RepositoryView, id: &RepositoryId, storage: &str) -> bool {
+    if let Some(earlier) = &view.status.storage {
+        return earlier != storage;
+    }
+    let mut snapshots = ctx.cache.iter_snapshots([Term::UniqueId(Some(id))].into());
+    snapshots.any(|snapshot| {
+        Address::of(&snapshot).is_some_and(|at| {
+            at.repository == view.key && at.storage.is_some_and(|earlier| earlier != storage)
+        })
+    })
+}
+
 async fn record_connection(
     ctx: &Context,
     facts: &RepositoryFacts,
@@ -200,13 +216,15 @@ async fn record_connection(
         CONNECTED
     };
 
+    let storage = binned::storage_id(view);
+    let has_moved = was_elsewhere(ctx, view, &connection.unique_id, &storage);
+
     report::write(ctx, facts, RepositoryReason::Connected, message, now, |status| {
         let catalog = status.catalog.take().unwrap_or_default();
         let catalog = status
             .catalog
             .insert(scan::after_connect(catalog, snapshots, settings, now));
-        let storage = binned::storage_id(view);
-        if status.storage.as_ref().is_some_and(|earlier| *earlier != storage) {
+        if has_moved {
             scan::after_move(catalog, now);
         }
         status.unique_id = Some(connection.unique_id);

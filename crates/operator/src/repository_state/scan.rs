@@ -227,6 +227,7 @@ pub fn after_connect(
 /// Schedules a scan of the repository's new location at once. Commands wait for it, because a copy can lack backups.
 pub fn after_move(catalog: &mut CatalogStatus, now: Timestamp) {
     catalog.moved_at = Some(now);
+    catalog.failures = 0;
     catalog.scan_due = Some(ScanDue { since: now, at: now });
     mark_incomplete(catalog, ALL_NAMESPACES, None, None, now);
 }

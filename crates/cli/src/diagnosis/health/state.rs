@@ -78,6 +78,8 @@ impl Volume<'_> {
             State::new("Suspended", "Suspended", Tone::Warn)
         } else if self.is_being_listed(index) {
             State::new("BeingListed", "Being listed", Tone::Warn)
+        } else if self.has_listing(index, Listing::is_unscanned_move) {
+            State::new("Unknown", "Unknown", Tone::Warn)
         } else if self.health.stopped_since.is_some() {
             State::new("Unscheduled", "Not scheduled", Tone::Plain)
         } else if self.health.best_backup().is_none() {
@@ -94,15 +96,21 @@ impl Volume<'_> {
 
     /// Whether a scan is about to create Snapshots of the PVC, so that no count or date is final.
     pub fn is_being_listed(&self, index: &Index<'_>) -> bool {
+        self.has_listing(index, |listing| {
+            listing.is_pending() && listing.may_lack(&self.health.pvc)
+        })
+    }
+
+    /// Whether the list of the PVC's repository, or of any that it may use if that is hidden, is as `wanted`.
+    fn has_listing(&self, index: &Index<'_>, wanted: impl Fn(&Listing) -> bool) -> bool {
         let namespace = &self.health.namespace;
-        let is_pending = |listing: &Listing| listing.is_pending() && listing.may_lack(&self.health.pvc);
         match self.repository_object(index) {
-            Some(repository) => is_pending(&catalog::listing(repository, namespace)),
+            Some(repository) => wanted(&catalog::listing(repository, namespace)),
             None => index
                 .inventory
                 .listings(namespace)
                 .iter()
-                .any(|(_, listing)| is_pending(listing)),
+                .any(|(_, listing)| wanted(listing)),
         }
     }
 
