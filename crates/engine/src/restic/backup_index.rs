@@ -3,6 +3,7 @@
 use super::backup::CONTEXT;
 use super::convert::{failed, is_damage};
 use super::index::LoadedIndex;
+use super::reader::read_failed;
 use super::writer::Writer;
 use super::{Connection, needed};
 use crate::EngineError;
@@ -15,6 +16,8 @@ pub(super) struct BackupIndex<'a> {
     writer: &'a Arc<Writer>,
     /// The readers that check and measure a backup share this index.
     loaded: Option<Arc<LoadedIndex>>,
+    /// The stored directory that a check could not read.
+    damage: Option<EngineError>,
 }
 
 impl<'a> BackupIndex<'a> {
@@ -23,6 +26,7 @@ impl<'a> BackupIndex<'a> {
             connection,
             writer,
             loaded: None,
+            damage: None,
         }
     }
 
@@ -37,7 +41,7 @@ impl<'a> BackupIndex<'a> {
         self.loaded = None;
     }
 
-    /// Whether the stored index has every blob of the new `snapshot`.
+    /// Whether the stored index has every blob of the new `snapshot`. [`Self::commit`] reports a damaged pack.
     pub(super) fn has_all(&mut self, snapshot: &SnapshotFile) -> Result<bool, EngineError> {
         let summary = snapshot.summary.as_ref();
         if summary.is_none_or(|added| added.data_blobs + added.tree_blobs > 0) {
@@ -46,15 +50,19 @@ impl<'a> BackupIndex<'a> {
 
         match needed::missing(&self.current()?.repository, vec![snapshot.tree], |_| true) {
             Ok(missing) => Ok(missing.is_empty()),
-            // The repair of a damaged pack starts from a saved snapshot (`docs/design/engines.md#known-damage`).
-            Err(error) if is_damage(&error) => Ok(true),
+            Err(error) if is_damage(&error) => {
+                self.damage = Some(read_failed(&error));
+                Ok(true)
+            }
             Err(error) => Err(failed(CONTEXT, &error)),
         }
     }
 
-    /// Saves the snapshot, and returns it with its ID.
+    /// Saves the snapshot, and returns it with its ID. Saves a damaged one too before it fails, because the repair starts
+    /// from a saved snapshot (`docs/design/engines.md#known-damage`).
     pub(super) fn commit(&mut self, snapshot: SnapshotFile) -> Result<SnapshotFile, EngineError> {
         let saved = self.writer.commit(&self.current()?.repository, snapshot);
-        saved.map_err(|e| failed(CONTEXT, &e))
+        let saved = saved.map_err(|e| failed(CONTEXT, &e))?;
+        self.damage.take().map_or(Ok(saved), Err)
     }
 }

@@ -3,7 +3,7 @@
 //! Pruning has two phases so that concurrent backups stay valid: unused packs are marked first, and a later
 //! run deletes them after a safety period.
 
-use super::convert::failed;
+use super::convert::{failed, reason};
 use super::lock::LockPurpose;
 use super::storage::retry;
 use super::writer::Writer;
@@ -78,13 +78,16 @@ impl Connection {
     pub(super) fn prune(&self, effort: Effort, safety: Span) -> Result<Reclaimed, EngineError> {
         const CONTEXT: &str = "cannot run maintenance";
         self.with_lock(CONTEXT, LockPurpose::Prune, |writer| {
-            let reclaimed = self.prune_locked(writer, effort, safety);
-            reclaimed.map_err(|e| failed(CONTEXT, &e))?.ok_or_else(|| {
-                let why = "the new index would lack data that a backup needs, so nothing was removed";
-                let advice = "Run `restic prune`. If it reports missing data, find the damaged backups with `kubectl \
-                              holdfast verify`, and delete them";
-                EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice)
-            })
+            let why = match self.prune_locked(writer, effort, safety) {
+                Ok(Some(reclaimed)) => return Ok(reclaimed),
+                Ok(None) => "the new index would lack data that a backup needs".to_owned(),
+                // rustic's plan has already missed a blob.
+                Err(error) if reason(&error).contains(" in index") => reason(&error),
+                Err(error) => return Err(failed(CONTEXT, &error)),
+            };
+            let advice = "Nothing was removed. Run `restic prune`. If it reports missing data, find the damaged backups \
+                          with `kubectl holdfast verify`, and delete them";
+            Err(EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice))
         })
     }
 
