@@ -4,6 +4,7 @@
 
 use crate::diagnosis::{self, Response};
 use crate::{EngineError, ErrorClass, Location, activity};
+use holdfast_s3::listing::ENDLESS;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::thread;
@@ -21,7 +22,7 @@ const LISTING_CHECK_DELAY: Duration = Duration::from_secs(30);
 
 /// The errors of a file system or a listing that only a user can fix, in lowercase.
 const LASTING: [&str; 4] = [
-    holdfast_s3::listing::ENDLESS,
+    ENDLESS,
     diagnosis::PERMISSION_DENIED,
     "read-only file system",
     "is a directory",
@@ -165,7 +166,7 @@ pub fn probe(context: &str, at: &Location) -> Result<(), EngineError> {
 /// follows a listing that repeats its pages for ever, and the watchdog would take those requests for progress.
 pub(crate) struct Monitor<'a> {
     at: &'a Location,
-    /// `None` after the check.
+    /// `None` once a check has passed.
     check_listing_at: Option<Instant>,
     last_probe: Instant,
 }
@@ -181,13 +182,12 @@ impl<'a> Monitor<'a> {
 
     /// Sends a probe if one is due.
     pub(crate) fn check(&mut self, context: &str) -> Result<(), EngineError> {
-        if self
-            .check_listing_at
-            .take_if(|due| *due <= Instant::now())
-            .is_some()
-            && let Some(why) = self.at.endless_listing()
-        {
-            return Err(EngineError::storage(context, why));
+        if self.check_listing_at.is_some_and(|due| due <= Instant::now()) {
+            self.check_listing_at = match self.at.list_first_pages().map_err(|cause| cause.to_string()) {
+                Ok(()) => None,
+                Err(why) if why.contains(ENDLESS) => return Err(EngineError::storage(context, why)),
+                Err(_) => Some(Instant::now() + LISTING_CHECK_DELAY),
+            };
         }
         if self.last_probe.elapsed() >= PROBE_INTERVAL {
             probe(context, self.at)?;

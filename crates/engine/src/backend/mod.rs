@@ -168,11 +168,11 @@ impl Location {
         }
     }
 
-    /// The error of a bucket's listing, if its first pages show that it would never end.
-    pub(crate) fn endless_listing(&self) -> Option<String> {
+    /// Reads the first pages of a bucket's listing, which show whether the server repeats them.
+    pub(crate) fn list_first_pages(&self) -> Result<(), Error> {
         match self {
-            Self::Directory(_) | Self::Service(_) => None,
-            Self::S3(bucket) => bucket.with_region().endless_listing(),
+            Self::Directory(_) | Self::Service(_) => Ok(()),
+            Self::S3(bucket) => bucket.with_region().list_first_pages(),
         }
     }
 

@@ -18,6 +18,8 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 const PARALLEL_REQUESTS: usize = 32;
+/// After this many objects in a row without an answer, the server is down and not merely failing for some.
+const MAX_UNANSWERED: usize = 2 * PARALLEL_REQUESTS;
 const RETRIES: u64 = 3;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK_ADVICE: &str = "Use a bucket with Object Lock and allow s3:GetBucketObjectLockConfiguration, or set \
@@ -72,7 +74,7 @@ impl LockableBucket {
     }
 
     /// Locks the named objects under the bucket's prefix until at least `until`. Never shortens a lock, and tries
-    /// every object even if some fail.
+    /// every object even if some fail, unless the server is down.
     pub(crate) fn extend(
         &self,
         names: &[String],
@@ -80,30 +82,39 @@ impl LockableBucket {
         until: Timestamp,
         timeout: Duration,
     ) -> Result<(), Error> {
-        let all = stream::iter(names)
-            .map(async |name| {
-                let error = self.client.lock(name, mode, until).await.err()?;
-                Some(format!("{error} for {name}"))
-            })
-            .buffer_unordered(PARALLEL_REQUESTS)
-            .filter_map(std::future::ready)
-            .collect::<Vec<_>>();
+        let (mut left, mut unanswered, mut first_failure) = (names.len(), 0, None);
+        let mut results = stream::iter(names)
+            .map(async |name| (name, self.client.lock(name, mode, until).await))
+            .buffer_unordered(PARALLEL_REQUESTS);
+        let all = async {
+            while unanswered < MAX_UNANSWERED
+                && let Some((name, result)) = results.next().await
+            {
+                let is_unanswered = result.as_ref().is_err_and(|error| error.is::<Unanswered>());
+                unanswered = if is_unanswered { unanswered + 1 } else { 0 };
+                match result {
+                    Ok(()) => left -= 1,
+                    Err(error) => _ = first_failure.get_or_insert(format!("{error} for {name}")),
+                }
+            }
+        };
 
-        let failures = self
+        let timed = self
             .runtime
-            .block_on(async { tokio::time::timeout(timeout, all).await })
-            .map_err(|_| format!("{} objects take longer than {} s", names.len(), timeout.as_secs()))?;
-        match failures.first() {
-            Some(first) => Err(format!(
-                "{} of {} objects failed, such as {first}",
-                failures.len(),
-                names.len()
-            )
-            .into()),
-            None => Ok(()),
+            .block_on(async { tokio::time::timeout(timeout, all).await });
+        let count = names.len();
+        match (first_failure, timed) {
+            (Some(first), _) => Err(format!("{left} of {count} objects failed, such as {first}").into()),
+            (None, Err(_)) => Err(format!("{count} objects take longer than {} s", timeout.as_secs()).into()),
+            (None, Ok(())) => Ok(()),
         }
     }
 }
+
+/// A temporary failure that has outlasted the retries.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unanswered(String);
 
 struct Client {
     http: HttpClient,
@@ -150,7 +161,12 @@ impl Client {
             }
         }
 
-        self.send_once(method, &url, body).await?.into_body()
+        match self.send_once(method, &url, body).await {
+            Ok(response) if !response.is_temporary_failure() => response.into_body(),
+            last => last
+                .and_then(Response::into_body)
+                .map_err(|cause| Unanswered(cause.to_string()).into()),
+        }
     }
 
     async fn send_once(&self, method: &str, url: &str, body: &str) -> Result<Response, Error> {

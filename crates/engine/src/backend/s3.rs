@@ -252,17 +252,18 @@ impl Bucket {
         Ok(())
     }
 
-    pub(super) fn endless_listing(&self) -> Option<String> {
+    pub(super) fn list_first_pages(&self) -> Result<(), Error> {
         const PAGES: usize = 4;
 
-        let store = self.store().ok()?;
+        let store = self.store()?;
         let pages = listing::pages(&store, &self.access.prefix, Depth::Children)
             .try_filter(|page| std::future::ready(!page.objects.is_empty()));
         let listed = finish_within(
             OPTIONAL_REQUEST_TIMEOUT,
             pages.take(PAGES).try_collect::<Vec<_>>(),
-        )?;
-        Some(listed.err()?.to_string()).filter(|why| why.contains(holdfast_s3::listing::ENDLESS))
+        );
+        listed.ok_or("the server does not answer")??;
+        Ok(())
     }
 
     pub(super) fn test_write(&self, name: &str) -> Option<object_store::Error> {
