@@ -72,10 +72,12 @@ impl Content {
 
     /// Adds a binary at `destination` (no leading slash), with its shared libraries.
     pub fn add_program(&mut self, program: &Path, destination: &str) -> Result<()> {
-        for library in libraries(program)? {
-            let destination = library.trim_start_matches('/').to_owned();
-            self.files
-                .insert(destination, Source::File(PathBuf::from(library), 0o755));
+        let libraries = libraries(program)?;
+        for library in &libraries {
+            self.files.insert(
+                library_path(library, &libraries),
+                Source::File(library.into(), 0o755),
+            );
         }
         self.files
             .insert(destination.to_owned(), Source::File(program.to_path_buf(), 0o755));
@@ -286,6 +288,18 @@ fn libraries(program: &Path) -> Result<Vec<String>> {
     Ok(parse_ldd(&text))
 }
 
+/// Where one of a program's `libraries` goes in an image, without a leading slash. An image has no `ld.so.cache`, so a
+/// library from outside the system's directories, such as that of a separately installed GCC, goes beside libc.
+fn library_path(library: &str, libraries: &[String]) -> String {
+    let is_system = library.starts_with("/lib") || library.starts_with("/usr/lib");
+    let libc_directory = libraries.iter().find_map(|path| path.strip_suffix("/libc.so.6"));
+    let path = match libc_directory.zip(library.rsplit_once('/')) {
+        Some((directory, (_, name))) if !is_system => &format!("{directory}/{name}"),
+        _ => library,
+    };
+    path.trim_start_matches('/').to_owned()
+}
+
 fn parse_ldd(text: &str) -> Vec<String> {
     text.lines()
         .filter_map(|line| line.split_ascii_whitespace().find(|word| word.starts_with('/')))
@@ -393,6 +407,13 @@ mod tests {
         let text = "\tlinux-vdso.so.1 (0x1)\n\tlibc.so.6 => /lib/x/libc.so.6 (0x2)\n\t/lib64/ld.so (0x3)\n";
         assert_eq!(parse_ldd(text), ["/lib/x/libc.so.6", "/lib64/ld.so"]);
         assert!(parse_ldd("\tstatically linked\n").is_empty());
+    }
+
+    #[test]
+    fn library_of_another_compiler_goes_where_the_loader_looks() {
+        let found = ["/opt/x/libgcc_s.so.1", "/lib/x/libc.so.6", "/lib64/ld.so"].map(str::to_owned);
+        let paths = found.each_ref().map(|library| library_path(library, &found));
+        assert_eq!(paths, ["lib/x/libgcc_s.so.1", "lib/x/libc.so.6", "lib64/ld.so"]);
     }
 
     /// The scenarios run movers as many users, but only in the images that this module builds.
