@@ -62,6 +62,18 @@ fn executable(messages: &str, name: &str) -> Option<PathBuf> {
         .find_map(|message| message["executable"].as_str().map(PathBuf::from))
 }
 
+/// The plugin that cargo has built beside the running test, whose own depth in the target directory is unspecified.
+///
+/// # Errors
+/// If the plugin is not built.
+pub fn plugin_of_test() -> Result<PathBuf> {
+    std::env::current_exe()?
+        .ancestors()
+        .map(|directory| directory.join("kubectl-holdfast"))
+        .find(|path| path.is_file())
+        .context("the plugin is not built: run `cargo build --bin kubectl-holdfast`")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

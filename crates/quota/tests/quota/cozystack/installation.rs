@@ -177,9 +177,7 @@ impl Cozystack {
                 quotas.list(&ListParams::default()).await.is_ok()
             })
             .await;
-        let plugin = std::env::current_exe()
-            .expect("a path")
-            .with_file_name("../kubectl-holdfast");
+        let plugin = holdfast_devcluster::cargo::plugin_of_test().expect("the plugin");
         let output = Command::new(plugin)
             .args(["quota", "-n", namespace, "--as", namespace])
             .env(

@@ -15,6 +15,7 @@ mod time_limits;
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};
+pub use holdfast_devcluster::cargo::plugin_of_test as plugin;
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
 use holdfast_e2e::{Lab, Poll, TIMEOUT, eventually, until};
 use kube::api::Api;
@@ -35,16 +36,6 @@ impl Output {
     fn json(&self) -> Result<Value> {
         serde_json::from_str(&self.out).with_context(|| format!("no JSON: {}{}", self.out, self.err))
     }
-}
-
-/// The plugin binary, which cargo builds into the parent of the test binary's directory.
-pub fn plugin() -> Result<PathBuf> {
-    let path = std::env::current_exe()?.with_file_name("../kubectl-holdfast");
-    ensure!(
-        path.exists(),
-        "the plugin is not built: run `cargo build --bin kubectl-holdfast`"
-    );
-    Ok(path)
 }
 
 /// A plugin, a kubeconfig and a namespace.
