@@ -40,7 +40,7 @@ pub(crate) fn parse(blob: &[u8], index: &mut IndexBuilder) -> Result<(), Error> 
     let sections = Sections::split(blob).ok_or_else(|| invalid("its header does not match its size"))?;
 
     let mut packs = Vec::new();
-    for pack in sections.packs.chunks_exact(PACK_BYTES) {
+    for pack in sections.packs.as_chunks::<PACK_BYTES>().0 {
         let name = pack_name(blob, pack).ok_or_else(|| invalid("the name of a pack is malformed"))?;
         packs.push(index.pack_number(name));
     }
@@ -90,7 +90,11 @@ impl<'a> Sections<'a> {
         let plain_bytes = number(&fields[8..11]) | (u32::from(fields[18] >> 4) << 24);
         let stored_bytes = number(&fields[11..14]) | (u32::from(fields[18] & 0xf) << 24);
         let pack = number(&fields[14..16]) | (u32::from(fields[17]) << 16);
-        let format = self.formats.chunks_exact(FORMAT_BYTES).nth(fields[16].into())?;
+        let format = self
+            .formats
+            .as_chunks::<FORMAT_BYTES>()
+            .0
+            .get(usize::from(fields[16]))?;
 
         Some(IndexEntry {
             id: ContentId::new(key[0], &key[1..])?,

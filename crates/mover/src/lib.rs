@@ -68,7 +68,6 @@ Environment (defaults in parentheses):
 ";
 
 /// Runs the mover and returns its exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
 

@@ -75,7 +75,7 @@ mod tests {
             let (key, token) = page(number);
             Some((number, cursor.advance(key.as_deref(), Some(token)).err()?))
         });
-        failure.unwrap()
+        failure.expect("an error")
     }
 
     #[test]

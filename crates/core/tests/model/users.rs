@@ -8,8 +8,7 @@ use super::state::{Annotation, Lifecycle, MEMBERS, Schedule, State, has, reposit
 
 impl Model {
     pub fn push_user_actions(&self, state: &State, actions: &mut Vec<Action>) {
-        for member in 0..MEMBERS {
-            let object = &state.objects[member];
+        for (member, object) in state.objects.iter().enumerate() {
             if object.lifecycle == Lifecycle::Live && has(self.deletable, member) {
                 actions.push(Action::Delete(member));
                 if self.user_actions.prune && member == 0 {
@@ -24,8 +23,8 @@ impl Model {
             actions.push(Action::Appear(3));
         }
         if self.user_actions.skip {
-            for member in 0..MEMBERS {
-                if state.objects[member].deleting().is_some() && !state.objects[member].skip {
+            for (member, object) in state.objects.iter().enumerate() {
+                if object.deleting().is_some() && !object.skip {
                     actions.push(Action::Skip(member));
                 }
             }
