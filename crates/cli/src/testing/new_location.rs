@@ -196,3 +196,29 @@ async fn doctor_offers_no_purge_while_a_second_repository_is_empty() {
     report.assert_has("They may be the only copy");
     assert!(!report.text.contains("holdfast purge"), "{report}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn lacking_backup_stays_vanished_in_the_bin_and_after_an_undelete() {
+    let env = TestEnv::protected().await;
+    copy_repository(&env).await;
+    let lacking = back_up(&env, "v2").await;
+    switch_to(&env, COPY);
+    env.settle().await;
+    env.delete(&format!("snapshots/{lacking}"));
+    env.settle().await;
+
+    let listed = env.ok("deletions").await;
+    assert!(
+        !listed.assert_has("Vanished").text.contains("Recoverable"),
+        "{listed}"
+    );
+    env.ok("restore wiki --to first").await;
+
+    env.ok(&format!("undelete snapshot/{lacking}")).await;
+
+    assert_eq!(vanished(&env).await, 1);
+    let restored = env.ok("restore wiki --to second").await;
+    restored.assert_has(&format!("snapshot/{lacking} is missing from its repository"));
+    switch_to(&env, "backups");
+    env.ok("verify wiki").await;
+}
