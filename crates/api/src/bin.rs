@@ -139,6 +139,9 @@ pub struct BinnedSnapshot {
     pub safety_backup: bool,
     /// The pod that restarted between the hooks, so that the backup may be inconsistent.
     pub restarted_pod: Option<String>,
+    /// The Snapshot had the condition `Vanished`, so the repository may lack the backup.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub vanished: bool,
     /// The Snapshot had the `undelete` annotation, so this entry never expires.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub undelete: bool,
@@ -249,12 +252,13 @@ impl DeletedSnapshot {
         self.spec.snapshot.pin || self.spec.snapshot.pinned
     }
 
-    /// The start of the backup, if a time may select it: it is neither a safety backup nor inconsistent, and no Job is
-    /// deleting its data.
+    /// The start of the backup, if a time may select it: it is not a safety backup, inconsistent or vanished, and no Job
+    /// is deleting its data.
     #[must_use]
     pub fn start_if_usable(&self) -> Option<Timestamp> {
         let binned = &self.spec.snapshot;
-        if binned.safety_backup || binned.restarted_pod.is_some() || self.has_delete_job() {
+        if binned.safety_backup || binned.restarted_pod.is_some() || binned.vanished || self.has_delete_job()
+        {
             return None;
         }
         binned.timing.start_time

@@ -308,6 +308,11 @@ spec:
                   unverified:
                     description: The Snapshot recorded no unique ID, so its data may be in another repository.
                     type: boolean
+                  vanished:
+                    description: >-
+                      The Snapshot had the condition `Vanished`, so the repository may lack the
+                      backup.
+                    type: boolean
                 required:
                 - deletedAt
                 - id

@@ -156,7 +156,7 @@ impl Input {
         let ended_at = ended::known(entry.ended_at(), self.now);
         let is_safety = snapshot.safety_backup && self.now < safety_backup_expiry(ended_at);
 
-        snapshot.restarted_pod.is_none().then(|| Completed {
+        (snapshot.restarted_pod.is_none() && !snapshot.vanished).then(|| Completed {
             uid: snapshot.uid.clone(),
             id: snapshot.id.clone(),
             ended_at,

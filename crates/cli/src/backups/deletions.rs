@@ -42,6 +42,8 @@ pub enum State {
     Pending,
     /// The snapshot is in the bin until it expires.
     Recoverable,
+    /// Like `Recoverable`, but the repository lacked the backup when its Snapshot was deleted.
+    Vanished,
     /// A user asked for the Snapshot back.
     Undeleting,
     /// The data is being deleted.
@@ -160,6 +162,8 @@ impl Deletion {
             State::Deleting
         } else if entry.hold().is_some() {
             State::ExpiryHeld
+        } else if binned.vanished {
+            State::Vanished
         } else {
             State::Recoverable
         };
@@ -182,7 +186,7 @@ impl Deletion {
             deleted_at: Some(binned.deleted_at),
             expires_at: Some(entry.spec.expires_at),
             held_since: entry.hold().map(|hold| hold.since),
-            is_vanished: false,
+            is_vanished: binned.vanished,
             is_regular: entry.start_if_usable().is_some(),
         }
     }

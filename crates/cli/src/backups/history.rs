@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use anyhow::Result;
+use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, Snapshot, SnapshotPolicy};
 use holdfast_cache::history::{LiveObjects, pvc_of_deleted};
 use holdfast_cache::views::RepositoryView;
 use holdfast_core::command::Command;
-use holdfast_core::history::PvcHistory;
+use holdfast_core::history::{Entry, PvcHistory};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
@@ -108,6 +110,20 @@ impl<'a> Records<'a> {
         self.snapshots
             .iter()
             .filter(move |snapshot| snapshots::pvc(snapshot) == Some(pvc))
+    }
+
+    /// The sentence about the newest backup up to `at` that is newer than the `chosen` one, but has vanished.
+    pub fn newer_vanished(&self, chosen: &Entry, at: Option<Timestamp>) -> Option<String> {
+        let (_, name) = self
+            .snapshots_of(&chosen.pvc)
+            .filter(|snapshot| conditions::is_true(snapshot.conditions(), conditions::VANISHED))
+            .filter_map(|snapshot| Some((snapshots::data_time(snapshot)?, snapshot.name_any())))
+            .filter(|(time, _)| *time > chosen.data_time() && at.is_none_or(|at| *time <= at))
+            .max()?;
+        let doctor = Command::new("doctor").namespace(self.namespace);
+        Some(format!(
+            "Using {chosen}, because the newer snapshot/{name} is missing from its repository. Run `{doctor}`."
+        ))
     }
 
     /// The Snapshot with this name.

@@ -333,6 +333,10 @@ impl Selection {
         proposal.comparisons = comparisons.collect();
 
         proposal.add_notes(name);
+        let chosen = proposal.choice.run.values();
+        proposal
+            .notes
+            .extend(chosen.filter_map(|entry| records.newer_vanished(entry, self.at)));
         Ok(proposal)
     }
 

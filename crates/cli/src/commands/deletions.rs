@@ -147,9 +147,10 @@ pub fn groups(all: &[Deletion], rows: Rows) -> Vec<Vec<&Deletion>> {
 pub fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] {
     let first = group[0];
     let next_expiry = group.iter().filter_map(|deletion| deletion.expires_at).min();
+    let is_expiring = matches!(first.state, State::Recoverable | State::Vanished);
     let expires = match next_expiry {
-        Some(at) if first.state == State::Recoverable && output == Output::Wide => minute(at),
-        Some(at) if first.state == State::Recoverable => ago(at, now),
+        Some(at) if is_expiring && output == Output::Wide => minute(at),
+        Some(at) if is_expiring => ago(at, now),
         Some(_) | None if first.state == State::Held => "on approval".to_owned(),
         Some(_) | None => "-".to_owned(),
     };
@@ -184,6 +185,9 @@ pub fn legend(all: &[Deletion]) -> String {
     if all.iter().any(|deletion| deletion.state == State::ExpiryHeld) {
         text += "ExpiryHeld: the backup stays in the recycle bin, because it is the last of its PVC or too many days \
                  would have no backup. After an approval, it can be undeleted until it expires.\n";
+    }
+    if all.iter().any(|deletion| deletion.state == State::Vanished) {
+        text += "Vanished: the repository lacked the backup, so an undelete returns only its Snapshot.\n";
     }
     text
 }

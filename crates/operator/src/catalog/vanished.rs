@@ -155,8 +155,9 @@ pub async fn mark(
 fn message(snapshot: &SnapshotView, repository: &str) -> String {
     format!(
         "Snapshot {} was missing from a listing of {repository} although this object was not deleted. It no \
-         longer counts for retention. Scan the repository again. If the backup is still missing, check whether the \
-         bucket is an outdated copy, or was changed by another tool. If the data is permanently lost, delete this object.",
+         longer counts for retention. Scan the repository again. If the backup is still missing, check whether another \
+         tool has changed the bucket. If it is an outdated copy, point spec.backend at the original, and copy it \
+         again before the next backup. If the data is permanently lost, delete this object.",
         snapshot.snapshot_id().unwrap_or_default()
     )
 }

@@ -99,6 +99,7 @@ fn entry(
         partial: view.is_partial(),
         safety_backup: view.is_safety_backup(),
         restarted_pod: view.restarted_pod().map(str::to_owned),
+        vanished: view.is_vanished(),
         undelete: view.annotation(names::UNDELETE).is_some(),
     };
 

@@ -124,6 +124,20 @@ fn status(entry: &DeletedSnapshot, origin: Origin, now: Timestamp) -> SnapshotSt
             now,
         );
     }
+    if snapshot.vanished {
+        let (kind, reason) = (conditions::VANISHED, Reason::SnapshotVanished);
+        let message = "The repository lacked this backup when its Snapshot was deleted. Scan the repository again. If \
+                       the data is permanently lost, delete this object.";
+        conditions::set(
+            &mut status.conditions,
+            kind,
+            ConditionStatus::True,
+            reason,
+            message,
+            None,
+            now,
+        );
+    }
 
     status
 }

@@ -201,8 +201,8 @@ fn rejected(
         Rejection::SnapshotNotFound => {
             let id = snapshot.kopia_snapshot_id.as_ref().unwrap_or_default();
             let message = format!(
-                "Snapshot {id} was deleted from the repository after it was selected. Create a new \
-                 Restore for another backup."
+                "The repository lacks the backup {id}: it was deleted, or spec.backend points at an outdated copy. \
+                 Correct that, or create a new Restore for another backup."
             );
             RestoreStep::Fail(RestoreReason::SnapshotMissing, message)
         }
