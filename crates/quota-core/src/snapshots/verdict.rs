@@ -2,6 +2,16 @@
 //!
 //! The rules of retention determine how many backups a namespace will have, so a remedy for a count limit must last.
 //! Nothing determines the size of future backups, so a verdict for a size limit uses only the present charges.
+//!
+//! The verdict is to wait if the unfinished backups fit once the running backups, the requested deletions and the due
+//! prunes have finished. The caller reports that as an error only after 30 minutes, or during a hold. At a count
+//! limit, the verdict names no deletion if retention would exceed the limit anyway, or if the deleted backups would
+//! overfill the recycle bin. Otherwise it names the fewest backups whose removal suffices, oldest first: those that
+//! no policy manages, then those of sources that are no longer backed up, and then those that are kept only for an
+//! accepted loss.
+//!
+//! At a size limit, a backup that stays is assumed to share the data of its source's newer removed backups, up to its
+//! logical size. The rule with the longest period is therefore shortened first.
 
 use super::LimitUsage;
 use crate::Dimension;

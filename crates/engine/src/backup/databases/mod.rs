@@ -2,6 +2,11 @@
 //! (`docs/design/backups.md#live-databases`).
 //!
 //! A database is a file of whole pages that is overwritten in place, any file with SQLite's header, or a manifest.
+//!
+//! These changes are reported: a write to an SQLite database, a write that does not grow a file, a new checksum of
+//! the start of a file that grows or keeps its modification time, a changed manifest, and the reset or exclusion of a
+//! write-ahead log that had data. So is a replaced or deleted file that has such a log. An append to the log is not
+//! reported, nor is any other replaced or deleted file.
 
 mod candidates;
 mod locks;

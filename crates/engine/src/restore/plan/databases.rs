@@ -1,4 +1,9 @@
 //! Keeps a restore from pairing a database with the log of another version (`docs/design/writer.md#database-logs`).
+//!
+//! A database and the backup's log are restored together, also if the database is already equal. A restore that would
+//! leave a database beside a non-empty log of another version is refused, unless `enableFileDeletion` deletes that
+//! log. A restore of selected paths is also refused while a process has the database open in WAL mode, because that
+//! process would keep using the index of the old log.
 
 use super::{Request, Stage};
 use crate::backup::databases::{has_connection, is_sqlite};

@@ -77,6 +77,8 @@ impl Request<'_> {
     /// Makes a `change` to a link, a name or an attribute. If it lacks room, flushes the volume and repeats it once.
     ///
     /// XFS reserves too many blocks for each file that is not on the disk yet (`docs/design/writer.md#full-volumes`).
+    /// The kernel flushes the volume to create or write a file, but not for a hard link, a rename, an extended
+    /// attribute or, in older versions, a symlink.
     pub(super) fn flush_if_full(&self, change: impl Fn() -> io::Result<()>) -> io::Result<()> {
         match change() {
             Err(cause) if is_out_of_room(&cause) && self.volume.reserved_while_writing() > 0 => {
