@@ -1,6 +1,12 @@
 //! Decides the health of one PVC: its last good backup and its open problems (`docs/design/health.md`).
 //!
 //! Statuses, metrics, alerts and the plugin present the result of [`evaluate`]. Nothing that deletes data reads it.
+//!
+//! A loss ends when the data is back or a user accepts it, and stopped backups when they resume or are accepted. A
+//! failed or overdue backup ends with a later success, which for an overdue one must be good. An incomplete restore
+//! ends with a successful restore or a later backup. Damage ends when a later verification passes, or no Snapshot is
+//! `Vanished`. A changed database ends with a backup that has none, or when it is accepted. A backup is blocked while
+//! it waits for a user, or for longer than [`MAX_WAIT`].
 
 mod loss;
 pub mod overdue;

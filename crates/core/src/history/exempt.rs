@@ -1,4 +1,8 @@
 //! Decides which backups retention keeps in addition to those of the policy's rules (`docs/design/history.md#retention`).
+//!
+//! The expected losses are those of a PVC with `accept --always`, those that the operator accepts, and a drop that a
+//! restore has given up. Their time limit begins when retention first finds the loss to be expected, and a loss that
+//! a user has already accepted never becomes expected.
 
 use super::lineages::{LineageBackups, sized};
 use super::{Backup, History, Sizes};
