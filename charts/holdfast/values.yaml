@@ -28,6 +28,7 @@ maxConcurrentDeleteJobs: 0
 deletions:
   paused: false
   recoveryWindow: 168h
+  audit: true
 
 trustedLeaseNamespaces: [kopiur-system, holdfast-system]
 

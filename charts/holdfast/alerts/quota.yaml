@@ -34,7 +34,7 @@
       limit: size
     annotations:
       summary: Namespace {{ $labels.namespace }} has reached its backup size quota
-      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
+      description: The backup size quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
         including scheduled ones. Restores and deletions still work.
       runbook_url: docs/runbooks/storage-near-limit.md
   - alert: BackupStorageOverLimit
@@ -46,7 +46,7 @@
       limit: count
     annotations:
       summary: Namespace {{ $labels.namespace }} has reached its backup count quota
-      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
+      description: The backup count quota is used up. If quota is enforced, new BackupJobs are rejected (QuotaExceeded),
         including scheduled ones. Restores and deletions still work.
       runbook_url: docs/runbooks/storage-near-limit.md
   - alert: SnapshotQuotaExceeded

@@ -133,3 +133,8 @@ spec:
 {{- $everyone := dict "apiGroup" "rbac.authorization.k8s.io" "kind" "Group" "name" "system:authenticated" }}
 {{- with dig "pluginUsers" (list $everyone) .Values.rbac }}{{ toYaml . }}{{ end }}
 {{- end }}
+
+{{- /* Not empty if the audit webhook is installed. `helm upgrade --reuse-values` can leave the value unset. */}}
+{{- define "holdfast.audit" -}}
+{{ if and .Values.backup.enabled (dig "audit" true .Values.deletions) }}true{{ end }}
+{{- end }}

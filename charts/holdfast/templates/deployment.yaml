@@ -97,6 +97,10 @@ spec:
               value: {{ .Values.deletions.paused | quote }}
             - name: HOLDFAST_RECOVERY_WINDOW
               value: {{ .Values.deletions.recoveryWindow | quote }}
+            {{- if include "holdfast.audit" . }}
+            - name: HOLDFAST_AUDIT
+              value: "true"
+            {{- end }}
             - name: HOLDFAST_KOPIA_UI
               value: {{ .Values.features.kopiaUi.enabled | quote }}
             - name: HOLDFAST_CREDENTIAL_PROJECTION

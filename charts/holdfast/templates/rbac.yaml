@@ -232,6 +232,13 @@ rules:
     resources: [resourcequotas/status]
     verbs: [patch]
   {{- end }}
+  {{- if include "holdfast.audit" . }}
+  # Enable and disable the audit webhook. policies/audit.yaml limits what it can match.
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingwebhookconfigurations]
+    resourceNames: [holdfast-audit]
+    verbs: [patch]
+  {{- end }}
   {{- if .Values.quota.enforcement }}
   # Keep the quota webhooks' caBundle and namespace selectors current.
   - apiGroups: [admissionregistration.k8s.io]

@@ -1,5 +1,6 @@
 //! The DeletedSnapshot resource: an entry in a repository's recycle bin (`docs/design/bin.md`).
 
+use crate::audit::DeletedBy;
 use crate::names;
 use crate::shared::{Identity, RepositoryRef};
 use crate::snapshot::{DeletionStatus, Stats, Timing};
@@ -26,6 +27,7 @@ use serde_with::skip_serializing_none;
     printcolumn = r#"{"name":"PVC","type":"string","jsonPath":".spec.snapshot.pvc"}"#,
     printcolumn = r#"{"name":"Taken","type":"date","jsonPath":".spec.snapshot['dataTime','timing.startTime']"}"#,
     printcolumn = r#"{"name":"Cause","type":"string","jsonPath":".spec.cause"}"#,
+    printcolumn = r#"{"name":"Deleted By","type":"string","jsonPath":".spec.snapshot.deletedBy.user"}"#,
     printcolumn = r#"{"name":"Expires","type":"string","jsonPath":".spec.expiresAt"}"#,
     printcolumn = r#"{"name":"Held","type":"string","jsonPath":".status.hold.reason"}"#,
     printcolumn = r#"{"name":"Snapshot","type":"string","priority":1,"jsonPath":".spec.snapshot.id"}"#,
@@ -88,6 +90,8 @@ pub struct BinnedSnapshot {
     pub uid: String,
     /// Time the backup entered the bin.
     pub deleted_at: Timestamp,
+    /// Who deleted the Snapshot. Unset for a prune.
+    pub deleted_by: Option<Box<DeletedBy>>,
     /// Name of the SnapshotPolicy.
     pub policy: Option<String>,
     /// Name of the PVC that was backed up.
@@ -227,11 +231,16 @@ impl DeletedSnapshot {
         value.is_some_and(|value| value == names::UNDELETE_BY_RETENTION)
     }
 
+    /// Whether retention put the backup into the bin.
+    #[must_use]
+    pub fn was_pruned(&self) -> bool {
+        !matches!(self.spec.cause, Cause::External | Cause::Unknown)
+    }
+
     /// Whether retention pruned the backup, and no user has asked to delete it.
     #[must_use]
     pub fn is_prune(&self) -> bool {
-        let is_external = matches!(self.spec.cause, Cause::External | Cause::Unknown);
-        !is_external && !self.is_delete_now_requested()
+        self.was_pruned() && !self.is_delete_now_requested()
     }
 
     /// Whether this is a prune that is neither routine nor approved.

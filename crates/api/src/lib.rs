@@ -11,6 +11,7 @@
 
 pub mod application;
 pub mod approval;
+pub mod audit;
 pub mod backend;
 pub mod backups;
 pub mod bin;

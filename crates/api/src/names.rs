@@ -433,6 +433,12 @@ pub const OWNED_BY_JOB_NAMESPACE: &str = "backups.cozystack.io/owned-by.BackupJo
 pub const LEDGER_MARKER: &str = "holdfast-ledger";
 /// Name of the quota ValidatingWebhookConfiguration.
 pub const QUOTA_WEBHOOK_CONFIGURATION: &str = "holdfast-quota";
+/// Name of the ValidatingWebhookConfiguration through which the operator learns who deletes backups.
+pub const AUDIT_WEBHOOK_CONFIGURATION: &str = "holdfast-audit";
+/// Annotation on [`AUDIT_WEBHOOK_CONFIGURATION`]: why the operator has disabled the webhook.
+pub const AUDIT_PROBLEM: &str = "kopiur.home-operations.com/audit-problem";
+/// Name of the operator's ServiceAccount.
+pub const OPERATOR_SERVICE_ACCOUNT: &str = "holdfast-operator";
 /// Label on an Artifact: the namespace it is charged to.
 pub const ARTIFACT_NAMESPACE_LABEL: &str = "ledger.backups.cozystack.io/namespace";
 /// Field manager of the usage published in ResourceQuotas.

@@ -567,6 +567,7 @@ pub struct DeletionJobsStatus {
 }
 
 /// An acknowledgement as it was first seen.
+#[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AcknowledgementRecord {
@@ -576,6 +577,8 @@ pub struct AcknowledgementRecord {
     pub max_deletion_timestamp: Timestamp,
     /// Time the annotation was first observed.
     pub seen_at: Timestamp,
+    /// User who set the annotation. Unset if it is unknown.
+    pub user: Option<String>,
 }
 
 /// Results of recent health probes.

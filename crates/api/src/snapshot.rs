@@ -538,4 +538,8 @@ pub struct DeletionStatus {
     /// Time the operator renewed the `pruned-at` annotation on an already terminating Snapshot after an
     /// upgrade. If both match, the deletion counts as a prune regardless of its age.
     pub prune_confirmed_at: Option<Timestamp>,
+    /// Who deleted the Snapshot. A DeletedSnapshot has this in its spec.
+    pub deleted_by: Option<Box<crate::audit::DeletedBy>>,
+    /// User who approved the deletion or purged the backup, or `unknown`.
+    pub approved_by: Option<String>,
 }

@@ -72,7 +72,7 @@ pub struct SelectedPvc {
 /// The cached objects and their indexes. Readers hold the lock briefly and receive `Arc`s.
 #[derive(Default)]
 pub struct Cache {
-    /// A plain lock would deadlock if a reader nested a second read behind a waiting writer.
+    /// Recursive, because a reader can take the lock again while a writer waits.
     state: RecursiveRwLock<State>,
     /// See [`Self::reads`].
     policy_reads: AtomicUsize,

@@ -10,6 +10,7 @@
 // First, because its macros apply to the modules after it.
 #[cfg(test)]
 #[macro_use]
+#[path = "../tests/scenarios/mod.rs"]
 mod testing;
 
 mod backups;

@@ -17,7 +17,7 @@ fn code_in(directory: &Path) -> String {
     let mut code = String::new();
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() && !path.ends_with("testing") {
+        if path.is_dir() {
             code.push_str(&code_in(&path));
         } else if path.extension().is_some_and(|end| end == "rs")
             && !path.ends_with("tests.rs")

@@ -35,4 +35,4 @@ pub mod schedule;
 pub mod server;
 pub mod units;
 
-pub use holdfast_protocol::{ids, lenient};
+pub use holdfast_protocol::{ids, lenient, text};

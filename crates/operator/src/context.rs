@@ -1,5 +1,6 @@
 //! The state shared by all backup controllers: API client, cache, settings and work queues.
 
+use crate::audit::Audit;
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::{Cache, Dirty};
 use crate::metrics::BackupMetrics;
@@ -46,6 +47,8 @@ pub struct Context {
     /// Publishes Kubernetes events.
     pub events: Events,
     pub metrics: BackupMetrics,
+    /// Who has recently deleted or approved something.
+    pub audit: Arc<Audit>,
     /// Snapshot listings and progress uploaded by Jobs.
     pub results: Results,
     /// Where Jobs upload results. `None` until the Service IP and the CA are known.
@@ -104,6 +107,7 @@ impl Context {
             },
             events: Events::new(client.clone(), &settings.pod_name),
             metrics: BackupMetrics::new(Arc::default()),
+            audit: Arc::default(),
             results: Results::new(
                 reviews,
                 leadership.clone(),

@@ -6,6 +6,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub use holdfast_cache as cache;
+pub mod audit;
 pub mod backup;
 mod browse;
 pub mod catalog;

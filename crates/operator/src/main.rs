@@ -2,7 +2,9 @@
 //! runs the leader election and shuts them down in order.
 
 use anyhow::Context as _;
+use axum::Router;
 use clap::Parser;
+use holdfast_operator::audit::{self, webhook::Webhook};
 use holdfast_operator::context::{Context, Endpoint};
 use holdfast_operator::controllers;
 use holdfast_operator::settings::{LogFormat, Settings};
@@ -120,7 +122,7 @@ async fn run(settings: Settings, reconcilers: &Handle) -> anyhow::Result<()> {
     };
 
     serve_probes(&mut tasks, &ctx, &end).await?;
-    serve(&mut tasks, &ctx, admission.as_ref(), &end)?;
+    serve(&mut tasks, &ctx, admission.as_ref(), &end).await?;
     if ctx.settings.backup_enabled {
         start_backup(&mut tasks, &ctx, quota_ctx.clone(), reconcilers, &end);
     }
@@ -253,7 +255,7 @@ fn start_webhook(
 }
 
 /// Starts the HTTPS servers, certificate renewal and the EndpointSlice updates.
-fn serve(
+async fn serve(
     tasks: &mut Tasks,
     ctx: &Arc<Context>,
     admission: Option<&Arc<AdmissionWebhook>>,
@@ -275,7 +277,27 @@ fn serve(
         ),
     }
 
-    serve_https(tasks, ctx, admission, certs, end)
+    let mut webhooks = Vec::new();
+    if let Some(admission) = admission {
+        webhooks.push(admission.router());
+        let configure = admission::configure(
+            ctx.client.clone(),
+            certs.clone(),
+            Arc::clone(admission),
+            end.clone(),
+        );
+        tasks.service("webhook configuration", configure);
+    }
+    if ctx.settings.audit {
+        let webhook = Webhook::new(Arc::clone(&ctx.audit), ctx.clock.clone());
+        webhooks.push(webhook.router());
+        // With its own client, a probe does not wait for the reconcilers' threads.
+        let (client, settings) = (connect().await?, ctx.settings.clone());
+        let probe = audit::probe::run(client, settings, webhook, certs.clone(), ctx.leadership.clone());
+        tasks.service("audit probe", probe);
+    }
+
+    serve_https(tasks, ctx, webhooks.into_iter().reduce(Router::merge), certs, end)
 }
 
 async fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
@@ -316,26 +338,15 @@ async fn serve_probes(tasks: &mut Tasks, ctx: &Context, end: &CancellationToken)
 fn serve_https(
     tasks: &mut Tasks,
     ctx: &Arc<Context>,
-    admission: Option<&Arc<AdmissionWebhook>>,
+    webhooks: Option<Router>,
     certs: Certs,
     end: &CancellationToken,
 ) -> anyhow::Result<()> {
     let namespace = &ctx.settings.namespace;
     let addresses = &ctx.settings.server;
     let mut servers = vec![("results server", addresses.https_addr, ctx.results.router())];
-    if let Some(admission) = admission {
-        // On its own port, a NetworkPolicy can leave the webhook to the API server.
-        servers.push(("webhook server", addresses.webhook_addr, admission.router()));
-        tasks.service(
-            "webhook configuration",
-            admission::configure(
-                ctx.client.clone(),
-                certs.clone(),
-                Arc::clone(admission),
-                end.clone(),
-            ),
-        );
-    }
+    // On their own port, a NetworkPolicy can leave the webhooks to the API server.
+    servers.extend(webhooks.map(|router| ("webhook server", addresses.webhook_addr, router)));
 
     for (name, address, router) in servers {
         let listener = server::bind(address).with_context(|| format!("the {name} cannot open {address}"))?;

@@ -60,6 +60,9 @@ pub struct Settings {
     /// How long a deleted backup can be undeleted if its repository sets no `recoveryWindow`. 0 deletes data at once.
     #[arg(long, env = "HOLDFAST_RECOVERY_WINDOW", default_value = "168h", value_parser = parse_window)]
     pub recovery_window: jiff::SignedDuration,
+    /// Records who deletes backups and who approves. Requires the chart's ValidatingWebhookConfiguration.
+    #[arg(long, env = "HOLDFAST_AUDIT", default_value_t = false, action = clap::ArgAction::Set)]
+    pub audit: bool,
     /// Runs kopia's web UI for repositories with `spec.server`. Requires the matching RBAC permissions.
     #[arg(long, env = "HOLDFAST_KOPIA_UI", default_value_t = false, action = clap::ArgAction::Set)]
     pub kopia_ui: bool,

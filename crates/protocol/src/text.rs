@@ -1,7 +1,7 @@
-//! Turns the files and Secret values that users write into the text that they see.
+//! Turns the files, names and Secret values that users write into the text that they see.
 
 use icu_properties::CodePointSetData;
-use icu_properties::props::DefaultIgnorableCodePoint;
+use icu_properties::props::{BidiControl, DefaultIgnorableCodePoint};
 use std::io;
 
 /// Decodes UTF-8, or the encoding that a byte-order mark names. The result has no mark.
@@ -45,4 +45,38 @@ pub fn check_ends(subject: &str, text: &str) -> Result<(), String> {
         _ => "an invisible character",
     };
     Err(format!("{subject} {place} with {name} (U+{:04X})", found as u32))
+}
+
+/// Whether a character can control a terminal, start a line or reorder the text around it.
+#[must_use]
+pub fn is_control(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{2028}' | '\u{2029}')
+        || CodePointSetData::new::<BidiControl>().contains(c)
+}
+
+/// Shows a name as in a Rust string: `a\tb`, `\u{202e}`, `\\`, and `\xff` for a byte that is not UTF-8. Different names
+/// look different, so a user can copy the result to select one. Call it once, where the name enters a table or a message.
+pub fn escape(name: impl AsRef<[u8]>) -> String {
+    let mut shown = String::new();
+    for chunk in name.as_ref().utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c == '\\' || is_control(c) {
+                shown.extend(c.escape_default());
+            } else {
+                shown.push(c);
+            }
+        }
+        shown.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    shown
+}
+
+/// Joins at most `limit` names, and counts the others, as in `a, b and 3 more`.
+#[must_use]
+pub fn some_of(names: &[String], limit: usize) -> String {
+    match names.split_at(limit.min(names.len())) {
+        (all, []) => all.join(", "),
+        (shown, rest) => format!("{} and {} more", shown.join(", "), rest.len()),
+    }
 }

@@ -54,7 +54,7 @@ pub struct ServerArgs {
     /// Address of the HTTPS server for Job results.
     #[arg(long, env = "HOLDFAST_HTTPS_ADDR", default_value = "[::]:8443")]
     pub https_addr: SocketAddr,
-    /// Address of the HTTPS server for the admission webhook. Used only with quota enforcement.
+    /// Address of the HTTPS server for the admission webhooks.
     #[arg(long, env = "HOLDFAST_WEBHOOK_ADDR", default_value = "[::]:9443")]
     pub webhook_addr: SocketAddr,
     /// Directory with `tls.crt`, `tls.key` and `ca.crt` to serve instead of a self-signed certificate.

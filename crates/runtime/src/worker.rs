@@ -128,7 +128,7 @@ fn classify(result: Result<Result<Next, Error>, Panicked>) -> Outcome {
 }
 
 /// Returns once this process is the leader.
-pub(super) async fn wait_until_leader(leadership: &Leadership) {
+pub async fn wait_until_leader(leadership: &Leadership) {
     let mut changed = leadership.changed();
     while !leadership.is_leader() {
         // Both a change and a timeout lead to the next check.

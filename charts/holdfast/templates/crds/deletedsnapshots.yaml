@@ -34,6 +34,9 @@ spec:
     - jsonPath: .spec.cause
       name: Cause
       type: string
+    - jsonPath: .spec.snapshot.deletedBy.user
+      name: Deleted By
+      type: string
     - jsonPath: .spec.expiresAt
       name: Expires
       type: string
@@ -95,6 +98,35 @@ spec:
                     format: date-time
                     pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
                     type: string
+                  deletedBy:
+                    description: Who deleted the Snapshot. Unset for a prune.
+                    nullable: true
+                    properties:
+                      kind:
+                        description: Kind of the object that the user deleted.
+                        enum:
+                        - SnapshotSchedule
+                        - SnapshotPolicy
+                        - Namespace
+                        - Snapshot
+                        type: string
+                      name:
+                        description: Name of that object.
+                        type: string
+                      time:
+                        description: Time of the deletion.
+                        format: date-time
+                        pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
+                        type: string
+                      user:
+                        description: Name of the user. Unset if it is unknown.
+                        nullable: true
+                        type: string
+                    required:
+                    - kind
+                    - name
+                    - time
+                    type: object
                   description:
                     description: Description stored with the backup.
                     nullable: true
@@ -345,11 +377,43 @@ spec:
                 description: Status of deleting the data after expiry.
                 nullable: true
                 properties:
+                  approvedBy:
+                    description: User who approved the deletion or purged the backup, or `unknown`.
+                    nullable: true
+                    type: string
                   attempts:
                     default: 0
                     description: Failed attempts.
                     minimum: 0.0
                     type: integer
+                  deletedBy:
+                    description: Who deleted the Snapshot. A DeletedSnapshot has this in its spec.
+                    nullable: true
+                    properties:
+                      kind:
+                        description: Kind of the object that the user deleted.
+                        enum:
+                        - SnapshotSchedule
+                        - SnapshotPolicy
+                        - Namespace
+                        - Snapshot
+                        type: string
+                      name:
+                        description: Name of that object.
+                        type: string
+                      time:
+                        description: Time of the deletion.
+                        format: date-time
+                        type: string
+                      user:
+                        description: Name of the user. Unset if it is unknown.
+                        nullable: true
+                        type: string
+                    required:
+                    - kind
+                    - name
+                    - time
+                    type: object
                   job:
                     description: Delete Job that this Snapshot is assigned to.
                     nullable: true

@@ -3040,6 +3040,10 @@ spec:
                         description: Time the annotation was first observed.
                         format: date-time
                         type: string
+                      user:
+                        description: User who set the annotation. Unset if it is unknown.
+                        nullable: true
+                        type: string
                       value:
                         description: Exact value of the annotation.
                         type: string

@@ -294,11 +294,43 @@ spec:
                 description: Status of deleting the data.
                 nullable: true
                 properties:
+                  approvedBy:
+                    description: User who approved the deletion or purged the backup, or `unknown`.
+                    nullable: true
+                    type: string
                   attempts:
                     default: 0
                     description: Failed attempts.
                     minimum: 0.0
                     type: integer
+                  deletedBy:
+                    description: Who deleted the Snapshot. A DeletedSnapshot has this in its spec.
+                    nullable: true
+                    properties:
+                      kind:
+                        description: Kind of the object that the user deleted.
+                        enum:
+                        - SnapshotSchedule
+                        - SnapshotPolicy
+                        - Namespace
+                        - Snapshot
+                        type: string
+                      name:
+                        description: Name of that object.
+                        type: string
+                      time:
+                        description: Time of the deletion.
+                        format: date-time
+                        type: string
+                      user:
+                        description: Name of the user. Unset if it is unknown.
+                        nullable: true
+                        type: string
+                    required:
+                    - kind
+                    - name
+                    - time
+                    type: object
                   job:
                     description: Delete Job that this Snapshot is assigned to.
                     nullable: true

@@ -60,6 +60,10 @@ impl Review {
             binned,
         })
     }
+
+    pub fn all(&self) -> impl Iterator<Item = &Deletion> {
+        self.wave.iter().chain(&self.binned)
+    }
 }
 
 /// Whether an approval up to `time` covers the deletion. A pending one may only lack its condition so far.

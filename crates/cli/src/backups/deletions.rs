@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
+use holdfast_api::audit::{Counts, DeletedBy, summarize};
 use holdfast_api::bin::Cause;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotSchedule, conditions, names};
@@ -28,8 +29,8 @@ use crate::client::text::{first_sentence, printable};
 /// The values of [`Deletion::kind`].
 const SNAPSHOT: &str = "Snapshot";
 const DELETED_SNAPSHOT: &str = "DeletedSnapshot";
-/// The most causes in the explanation of one hold.
-const MAX_CAUSES: usize = 5;
+/// Limits the sentences that the explanation of a hold quotes from conditions.
+const MAX_DETAILS: usize = 5;
 
 /// How far a deletion has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -88,6 +89,8 @@ pub struct Deletion {
     /// A value of [`Cause`].
     pub cause: String,
     pub deleted_at: Option<Timestamp>,
+    /// Unset for a prune.
+    pub deleted_by: Option<DeletedBy>,
     /// Set for a snapshot in the bin.
     pub expires_at: Option<Timestamp>,
     /// When the hold on a snapshot in the bin began.
@@ -142,9 +145,10 @@ impl Deletion {
             state,
             cause: cause.unwrap_or(Cause::External.as_str()).to_owned(),
             deleted_at: snapshot.metadata.deletion_timestamp.as_ref().map(|time| time.0),
+            deleted_by: deletion.and_then(|deletion| deletion.deleted_by.as_deref().cloned()),
             expires_at: None,
             held_since: None,
-            is_vanished: conditions::is_true(snapshot.conditions(), conditions::VANISHED),
+            is_vanished: snapshots::is_vanished(snapshot),
             is_regular: !snapshots::is_safety_backup(snapshot) && !snapshots::is_inconsistent(snapshot),
             namespace,
         }
@@ -184,6 +188,7 @@ impl Deletion {
             state,
             cause: entry.spec.cause.as_str().to_owned(),
             deleted_at: Some(binned.deleted_at),
+            deleted_by: binned.deleted_by.as_deref().cloned(),
             expires_at: Some(entry.spec.expires_at),
             held_since: entry.hold().map(|hold| hold.since),
             is_vanished: binned.vanished,
@@ -203,6 +208,14 @@ impl Deletion {
         } else {
             &self.cause
         }
+    }
+
+    /// The user who deleted the Snapshot, or the policy that pruned it.
+    pub fn deleter(&self) -> String {
+        let user = self.deleted_by.as_ref().and_then(|by| by.user.clone());
+        let policy = self.policy.as_ref().map(|policy| format!("policy {policy}"));
+        let is_prune = self.deleted_by.is_none() && self.cause != Cause::External.as_str();
+        (if is_prune { policy } else { user }).unwrap_or_else(|| "unknown".to_owned())
     }
 
     /// Whether retention pruned the snapshot in the ordinary course.
@@ -254,7 +267,7 @@ impl Listing {
         namespace: Option<&str>,
     ) -> BTreeMap<RepositoryKey, String> {
         let schedules = objects::list(connection, namespace, None).await;
-        explain_holds(&self.snapshots, &schedules.unwrap_or_default())
+        explain_holds(&self.snapshots, &schedules.unwrap_or_default(), Counts::Shown)
     }
 
     /// The deletions that would destroy data, oldest backup first.
@@ -289,6 +302,7 @@ pub fn summarize_holds(holder: &str, deletions: &[Deletion]) -> Option<String> {
 pub fn explain_holds<'a>(
     snapshots: impl IntoIterator<Item = &'a Snapshot>,
     schedules: &[SnapshotSchedule],
+    counts: Counts,
 ) -> BTreeMap<RepositoryKey, String> {
     let existing = schedules
         .iter()
@@ -297,44 +311,59 @@ pub fn explain_holds<'a>(
         .map(|schedule| (ObjectKey::of(schedule), schedule.uid()))
         .collect();
 
-    let mut causes = BTreeMap::<_, BTreeSet<String>>::new();
+    let mut holds = BTreeMap::<_, (Vec<Deletion>, BTreeSet<String>)>::new();
     for snapshot in snapshots.into_iter().filter(|snapshot| destroys_data(snapshot)) {
-        let Deletion {
-            state: State::Held,
-            repository: Some(repository),
-            namespace,
-            ..
-        } = Deletion::of_snapshot(snapshot)
-        else {
+        let deletion = Deletion::of_snapshot(snapshot);
+        let (State::Held, Some(repository)) = (deletion.state, deletion.repository.clone()) else {
             continue;
         };
+        let (held, details) = holds.entry(repository).or_default();
 
-        let held = conditions::get(snapshot.conditions(), conditions::DELETION_HELD);
-        let mut cause = printable(first_sentence(held.map_or("", |held| &held.message)).0);
-        if repository.namespace().is_none() {
-            cause = format!("In namespace {namespace}: {cause}");
+        if let Some(by) = &deletion.deleted_by {
+            details.extend(by.setting().map(str::to_owned));
+        } else if details.len() < MAX_DETAILS
+            && let Some(condition) = conditions::get(snapshot.conditions(), conditions::DELETION_HELD)
+        {
+            // A hold of format 1 has its cause only here.
+            details.insert(printable(first_sentence(&condition.message).0));
         }
         let is_recreated = snapshot.owner_references().iter().any(|owner| {
-            let current = uids.get(&ObjectKey::new(&namespace, &owner.name));
+            let current = uids.get(&ObjectKey::new(&deletion.namespace, &owner.name));
             owner.kind == SnapshotSchedule::kind(&())
                 && current.is_some_and(|uid| uid.as_ref() != Some(&owner.uid))
         });
         if is_recreated {
-            cause.push_str(" The schedule exists again.");
+            details.insert("The schedule now exists again.".to_owned());
         }
-        causes.entry(repository).or_default().insert(cause);
+        held.push(deletion);
     }
 
-    let paragraphs = causes.into_iter().map(|(repository, causes)| {
-        let mut sentences: Vec<_> = causes.into_iter().collect();
-        if sentences.len() > MAX_CAUSES {
-            let others = sentences.split_off(MAX_CAUSES - 1).len();
-            sentences.push(format!("{others} other causes are not shown."));
-        }
-        sentences.push("Only an approval deletes the backups, at once and permanently.".to_owned());
+    let paragraphs = holds.into_iter().map(|(repository, (held, details))| {
+        let who =
+            Some(summarize(records(&held, repository.namespace()), counts)).filter(|text| !text.is_empty());
+        let approval = "Only an approval deletes the backups, at once and permanently.".to_owned();
+        let sentences: Vec<_> = who.into_iter().chain(details).chain([approval]).collect();
         (repository, sentences.join(" "))
     });
     paragraphs.collect()
+}
+
+/// Says for each user what they deleted, unless no deletion has a record. Names each namespace other than `within`.
+pub fn who_deleted<'a>(
+    deletions: impl IntoIterator<Item = &'a Deletion>,
+    within: Option<&str>,
+) -> Option<String> {
+    Some(summarize(records(deletions, within), Counts::Shown)).filter(|text| !text.is_empty())
+}
+
+fn records<'a>(
+    deletions: impl IntoIterator<Item = &'a Deletion>,
+    within: Option<&str>,
+) -> impl Iterator<Item = (Option<&'a str>, &'a DeletedBy)> {
+    deletions.into_iter().filter_map(move |deletion| {
+        let namespace = Some(deletion.snapshot_namespace.as_str()).filter(|&name| Some(name) != within);
+        Some((namespace, deletion.deleted_by.as_ref()?))
+    })
 }
 
 /// Whether the Snapshot is being deleted together with its data.

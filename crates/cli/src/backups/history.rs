@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, Snapshot, SnapshotPolicy};
 use holdfast_cache::history::{LiveObjects, pvc_of_deleted};
@@ -116,7 +115,7 @@ impl<'a> Records<'a> {
     pub fn newer_vanished(&self, chosen: &Entry, at: Option<Timestamp>) -> Option<String> {
         let (_, name) = self
             .snapshots_of(&chosen.pvc)
-            .filter(|snapshot| conditions::is_true(snapshot.conditions(), conditions::VANISHED))
+            .filter(|snapshot| snapshots::is_vanished(snapshot))
             .filter_map(|snapshot| Some((snapshots::data_time(snapshot)?, snapshot.name_any())))
             .filter(|(time, _)| *time > chosen.data_time() && at.is_none_or(|at| *time <= at))
             .max()?;

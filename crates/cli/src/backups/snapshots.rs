@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use holdfast_api::conditions::HasConditions as _;
 use holdfast_api::health::PvcHealth;
 use holdfast_api::protection::RecordedProtection;
 use holdfast_api::reference::is_name;
@@ -203,6 +204,11 @@ pub fn explain_unreachable(snapshot: &Snapshot) -> String {
 /// Whether the backup was taken before a rollback, of data that the user wanted to discard.
 pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
     snapshot.annotations().contains_key(names::SAFETY_BACKUP)
+}
+
+/// Whether the last scan did not find the backup in its repository.
+pub fn is_vanished(snapshot: &Snapshot) -> bool {
+    conditions::is_true(snapshot.conditions(), conditions::VANISHED)
 }
 
 /// Whether the backup is of a volume whose restore was unfinished.

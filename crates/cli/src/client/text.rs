@@ -1,5 +1,7 @@
 //! Shortens text, and makes text that a tenant controls safe for a terminal or a shell.
 
+pub use holdfast_protocol::text::some_of;
+
 /// Replaces control characters, so that a tenant's file names and messages cannot control the terminal.
 pub fn printable(text: &str) -> String {
     text.replace(char::is_control, " ")
@@ -18,12 +20,4 @@ pub fn first_sentence(message: &str) -> (&str, &str) {
     let end = message.find(". ").map_or(message.len(), |at| at + 1);
     let (first, rest) = message.split_at(end);
     (first.trim_end(), rest.trim_start())
-}
-
-/// Joins at most `limit` names, and counts the others, as in `a, b and 3 more`.
-pub fn some_of(names: &[String], limit: usize) -> String {
-    match names.split_at(limit.min(names.len())) {
-        (all, []) => all.join(", "),
-        (shown, rest) => format!("{} and {} more", shown.join(", "), rest.len()),
-    }
 }

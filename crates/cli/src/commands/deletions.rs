@@ -10,10 +10,11 @@ use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use serde_json::json;
 
-use crate::backups::deletions::{Deletion, Listing, State, summarize_holds};
+use crate::backups::deletions::{Deletion, Listing, State, summarize_holds, who_deleted};
 use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
+use crate::client::text::some_of;
 use crate::terminal::output::{Column, Output, cell, fitted_table};
 use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};
@@ -112,18 +113,19 @@ fn list(
         Column::new("TAKEN").shown_if(wide || namespace.is_some()),
         Column::new("SIZE").shown_if(wide),
         Column::new("CAUSE").shown_if(all.iter().any(|deletion| deletion.state != State::Held)),
+        Column::new("DELETED BY").shown_if(per_backup),
         Column::new("STATE"),
         Column::new(if per_backup { "EXPIRES" } else { "NEXT EXPIRY" }),
     ];
     let optional: &[&str] = if !per_backup {
         &["TAKEN", "NEXT EXPIRY", "CAUSE"]
     } else if all.iter().all(|deletion| deletion.pvc == all[0].pvc) {
-        &["PVC", "EXPIRES"]
+        &["PVC", "DELETED BY", "EXPIRES"]
     } else {
-        &["EXPIRES"]
+        &["DELETED BY", "EXPIRES"]
     };
 
-    fitted_table(columns, optional, wide, cells) + &legend(all) + &commands(all, namespace, style)
+    fitted_table(columns, optional, wide, cells) + &legend(all, namespace) + &commands(all, namespace, style)
 }
 
 /// The deletions of each row, by namespace, policy and PVC.
@@ -143,9 +145,10 @@ pub fn groups(all: &[Deletion], rows: Rows) -> Vec<Vec<&Deletion>> {
     groups.into_values().collect()
 }
 
-/// The namespace, name, policy, PVC, count, dates, size, cause, state and expiry of a group, which is not empty.
-pub fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] {
+/// The namespace, name, policy, PVC, count, dates, size, cause, deleters, state and expiry of a group, which is not empty.
+pub fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 11] {
     let first = group[0];
+    let deleters: BTreeSet<_> = group.iter().map(|deletion| deletion.deleter()).collect();
     let next_expiry = group.iter().filter_map(|deletion| deletion.expires_at).min();
     let is_expiring = matches!(first.state, State::Recoverable | State::Vanished);
     let expires = match next_expiry {
@@ -164,16 +167,25 @@ pub fn row(group: &[&Deletion], output: Output, now: Timestamp) -> [String; 10] 
         dates(group.iter().copied()),
         size(group),
         first.cause_in_table().to_owned(),
+        some_of(&deleters.into_iter().collect::<Vec<_>>(), 2),
         format!("{:?}", first.state),
         expires,
     ]
 }
 
 /// Explains the causes and states in the table that are not self-explanatory. [`decisions`] explains a held wave.
-pub fn legend(all: &[Deletion]) -> String {
+pub fn legend(all: &[Deletion], namespace: Option<&str>) -> String {
     let mut text = String::new();
     if needs_explanation(all, Cause::External) {
-        text += "External: a user or another controller deleted the Snapshot.\n";
+        let who = who_deleted(
+            all.iter().filter(|deletion| deletion.state != State::Held),
+            namespace,
+        );
+        text += &format!(
+            "External: {}\n",
+            who.as_deref()
+                .unwrap_or("a user or a controller deleted the Snapshot.")
+        );
     }
     if needs_explanation(all, Cause::Routine) {
         text += "Routine: retention pruned the backup.\n";

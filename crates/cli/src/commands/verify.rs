@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
@@ -14,7 +13,7 @@ use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
-use crate::backups::catalog::incomplete_lists;
+use crate::backups::catalog::RepositoryListing;
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::backups::snapshots;
 use crate::client::clock;
@@ -24,7 +23,7 @@ use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
-use crate::terminal::{output, spinner, submit};
+use crate::terminal::{choose, output, spinner, submit};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -82,34 +81,22 @@ async fn check_backups(
     Ok(())
 }
 
-/// Waits for the scans of the policy's repositories, because the checks read only the backups that a repository has.
-/// Describes each repository that may lack others.
+/// Describes each of the policy's repositories that may lack backups, after waiting for its scan. The checks cannot tell,
+/// because they read only the backups that a repository has.
 async fn unscanned(
     connection: &Connection,
     target: &SelectedPolicy,
     deadline: Option<Instant>,
 ) -> Vec<String> {
-    let mut has_waited = false;
-    loop {
-        let mut lists = incomplete_lists(connection).await.unwrap_or_default();
-        lists.retain(|list| {
-            uses(target, list.kind, &list.name)
-                && (list.listing.is_pending() || list.listing.is_unscanned_move())
-        });
-        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if is_late || !lists.iter().any(|list| list.listing.is_pending()) {
-            let problems = lists.iter().map(|list| {
-                let (name, cause) = (printable(&list.name), list.listing.cause().unwrap_or_default());
-                format!("cannot check whether repository {name} has every backup. {cause}")
-            });
-            return problems.collect();
-        }
-
-        if !std::mem::replace(&mut has_waited, true) {
-            tell!("Waiting for the repository to list the backups.");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    let is_relevant = |list: &RepositoryListing| {
+        uses(target, list.kind, &list.name) && (list.listing.is_pending() || list.listing.is_unscanned_move())
+    };
+    let (lists, _) = choose::poll_scans(connection, is_relevant, "", deadline).await;
+    let problems = lists.iter().map(|list| {
+        let (name, cause) = (printable(&list.name), list.listing.cause().unwrap_or_default());
+        format!("cannot check whether repository {name} has every backup. {cause}")
+    });
+    problems.collect()
 }
 
 fn uses(target: &SelectedPolicy, kind: RepositoryKind, name: &str) -> bool {
@@ -119,10 +106,9 @@ fn uses(target: &SelectedPolicy, kind: RepositoryKind, name: &str) -> bool {
 
 /// Describes the backups that are missing from their repository, if there are any.
 fn vanished(connection: &Connection, backups: &[Snapshot]) -> Option<String> {
-    let mut missing = backups.iter().filter(|backup| {
-        conditions::is_true(backup.conditions(), conditions::VANISHED)
-            && backup.metadata.deletion_timestamp.is_none()
-    });
+    let mut missing = backups
+        .iter()
+        .filter(|backup| snapshots::is_vanished(backup) && backup.metadata.deletion_timestamp.is_none());
     let first = missing.next()?.name_any();
     Some(format!(
         "the repository lacks {}, such as snapshot/{first}: run `{}`",

@@ -12,7 +12,7 @@ use super::http::{Params, Reply};
 use super::render::Page;
 use super::{Console, actions};
 use crate::backups::approval::{self, Review};
-use crate::backups::deletions::{Deletion, Listing};
+use crate::backups::deletions::{Deletion, Listing, who_deleted};
 use crate::client::connect::Connection;
 use crate::terminal::review;
 
@@ -64,8 +64,7 @@ impl Current {
 
     /// Changes with the approved time, the deleted snapshots, and what remains of each PVC.
     fn fingerprint(&self) -> String {
-        let all = self.review.wave.iter().chain(&self.review.binned);
-        let uids: BTreeSet<_> = all.map(|deletion| &deletion.uid).collect();
+        let uids: BTreeSet<_> = self.review.all().map(|deletion| &deletion.uid).collect();
         digest(
             json!([self.key.to_string(), self.review.value, uids, self.losses()])
                 .to_string()
@@ -88,6 +87,7 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
             "source": object,
             "repository": current.key.to_string(),
             "value": current.review.value,
+            "who": who_deleted(current.review.all(), current.key.namespace()),
             "wave": wave,
             "binned": binned,
             "shown": current.fingerprint(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result};
+use holdfast_api::audit::Counts;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
 use holdfast_cache::keys::ObjectKey;
@@ -19,7 +20,7 @@ use super::data::Data;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::{Console, actions, approval, plot};
-use crate::backups::deletions::{Deletion, State, explain_holds, summarize_holds};
+use crate::backups::deletions::{Deletion, State, explain_holds, summarize_holds, who_deleted};
 use crate::backups::history;
 use crate::backups::retention;
 use crate::backups::runs::{self, Outcome, Run as _};
@@ -267,7 +268,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
 
     let deletions = data.listing.deletions();
     let holds = summarize_holds("Holdfast", &deletions);
-    let causes = explain_holds(&data.listing.snapshots, &data.schedules);
+    let held = deletions.iter().filter(|deletion| deletion.state.is_held());
 
     let mut problems: Vec<_> = status.problems.iter().collect();
     // The table offers to protect each PVC.
@@ -295,7 +296,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
             "repository_count": status.repositories.len(),
             "running": status.running.iter().take(PAGE_SIZE).collect::<Vec<_>>(),
             "holds": holds,
-            "cause": causes.values().next().map(|text| first_sentence(text).0),
+            "cause": who_deleted(held, data.namespace.as_deref()),
             "binned": deletions.iter().filter(|deletion| deletion.is_in_bin()).count(),
             "unmanaged": unmanaged.collect::<Vec<_>>(),
         }),
@@ -546,7 +547,7 @@ fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
 pub fn deletions(data: &Data, params: &Params) -> Page {
     let mut all = data.listing.deletions();
     all.reverse();
-    let explanations = explain_holds(&data.listing.snapshots, &data.schedules);
+    let explanations = explain_holds(&data.listing.snapshots, &data.schedules, Counts::Shown);
 
     let mut held = BTreeMap::<_, Vec<Deletion>>::new();
     let mut policies = BTreeMap::<_, usize>::new();
@@ -598,7 +599,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             "has_routine": all.iter().any(|deletion| deletion.is_routine() && !deletion.state.is_held()),
             "has_causes": all.iter().any(|deletion| deletion.state != State::Held),
             "group_count": policies.len(),
-            "legend": table::legend(&all).lines().collect::<Vec<_>>(),
+            "legend": table::legend(&all, data.namespace.as_deref()).lines().collect::<Vec<_>>(),
             "deleted": rows,
             "read_at": data.read_at,
         }),

@@ -4,11 +4,12 @@ use anyhow::Result;
 use holdfast_api::names;
 use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::batch::v1::CronJob;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::Event;
-use kube::api::ListParams;
+use kube::api::{Api, ListParams};
 
 use crate::client::clock;
 use crate::client::connect::{Connection, list_matching, scoped};
@@ -49,6 +50,8 @@ pub struct Operator {
     pub auto_protect: Option<Box<CronJob>>,
     /// The message of the latest recent event about a refused scrape, if events are readable.
     pub refused_scrape: Option<String>,
+    /// Why the operator has disabled its audit webhook, if the webhook's configuration is readable.
+    pub audit_problem: Option<String>,
 }
 
 impl Default for Operator {
@@ -60,6 +63,7 @@ impl Default for Operator {
             enforces_quota: None,
             auto_protect: None,
             refused_scrape: None,
+            audit_problem: None,
         }
     }
 }
@@ -88,6 +92,7 @@ impl Operator {
             enforces_quota: deployment.as_ref().map(enforces_quota),
             auto_protect: auto_protect.flatten().map(Box::new),
             refused_scrape: refused_scrape(&connection).await,
+            audit_problem: audit_problem(&connection).await,
         })
     }
 
@@ -105,6 +110,12 @@ async fn refused_scrape(connection: &Connection) -> Option<String> {
     let latest = events.into_iter().max_by_key(|event| event.event_time.clone())?;
     let age = clock::now().duration_since(latest.event_time?.0);
     (age < SignedDuration::from_mins(10)).then_some(latest.message?)
+}
+
+async fn audit_problem(connection: &Connection) -> Option<String> {
+    let api = Api::<ValidatingWebhookConfiguration>::all(connection.client.clone());
+    let configuration = api.get(names::AUDIT_WEBHOOK_CONFIGURATION).await.ok()?;
+    configuration.metadata.annotations?.remove(names::AUDIT_PROBLEM)
 }
 
 fn has_available_replica(deployment: &Deployment) -> bool {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::backups::candidates::{
     Candidate, Candidates, EARLIER_DATA, NEWER_DATA, OLDER_BACKUP, Question, newer_label, summary,
 };
-use crate::backups::catalog::{catalog, incomplete_lists, repositories_of};
+use crate::backups::catalog::{RepositoryListing, catalog, incomplete_lists, repositories_of};
 use crate::backups::proposal::{Proposal, Pvcs, select_run};
 use crate::backups::selection::{SelectedBackup, Selection};
 use crate::client::any_object::AnyObject;
@@ -37,23 +37,34 @@ pub async fn wait_for_scan(
     repository: Option<&str>,
     deadline: Option<Instant>,
 ) -> bool {
-    let deadline = limited(deadline);
-    let mut has_waited = false;
+    let is_wanted = |list: &RepositoryListing| repository.is_none_or(|name| name == list.name);
+    let hint = " To start at once, name a Snapshot.";
+    let (lists, has_waited) = poll_scans(connection, is_wanted, hint, Some(limited(deadline))).await;
+    for list in lists {
+        transcript::warn(&list.warning());
+    }
+    has_waited
+}
 
+/// Waits until no wanted list expects a scan. Returns those that are still incomplete, and whether it has waited.
+pub async fn poll_scans(
+    connection: &Connection,
+    is_wanted: impl Fn(&RepositoryListing) -> bool,
+    hint: &str,
+    deadline: Option<Instant>,
+) -> (Vec<RepositoryListing>, bool) {
+    let mut has_waited = false;
     loop {
-        // An error ends only the wait, because the selection reads the lists again.
+        // An error ends only the wait, because the command's next request reports it.
         let mut lists = incomplete_lists(connection).await.unwrap_or_default();
-        lists.retain(|list| repository.is_none_or(|name| name == list.name));
-        if Instant::now() >= deadline || !lists.iter().any(|list| list.listing.is_pending()) {
-            for list in lists {
-                transcript::warn(&list.warning());
-            }
-            return has_waited;
+        lists.retain(&is_wanted);
+        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        if is_late || !lists.iter().any(|list| list.listing.is_pending()) {
+            return (lists, has_waited);
         }
 
-        if !has_waited {
-            tell!("Waiting for the repository to list the backups. To start at once, name a Snapshot.");
-            has_waited = true;
+        if !std::mem::replace(&mut has_waited, true) {
+            tell!("Waiting for the repository to list the backups.{hint}");
         }
         sleep(SCAN_POLL_INTERVAL).await;
     }

@@ -205,7 +205,7 @@ reasons! {
         SourceNotInPolicy: Error, NewBackup, "The SnapshotPolicy does not list `spec.pvc` or `spec.repository`. Create a new Snapshot.";
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
-        SourceUnreadable: Error, BackUpAsRoot, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).";
+        SourceUnreadable: Error, BackUpAsRoot, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](engines.md#unreadable-files).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The backup omits unreadable files, as `errorHandling` allows, or files that the application replaced meanwhile. Retention never prefers it to a complete one.";
         WaitingForRestore: Warning, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
@@ -312,6 +312,7 @@ reasons! {
     "Findings of kubectl holdfast doctor" {
         OperatorUnavailable: Error, NoCommand, "The operator is not running, so no backup or restore starts and every status may be out of date. If it is installed in another namespace, pass `--operator-namespace`.";
         ScrapeRefused: Warning, NoCommand, "The operator has refused a request for its metrics in the last ten minutes. If it came from your Prometheus, [give it a token](../install.md#set-up-monitoring).";
+        AuditWebhookUnreachable: Warning, NoCommand, "Holdfast does not record [who deletes backups](../deletion-protection.md#find-out-who-deleted-a-backup), because the API server does not reach the operator promptly. [Allow the port](../networks.md#allow-holdfasts-connections).";
         DiffersFromKopiur: Warning, NoCommand, "A manifest is valid, but [means something else in Kopiur](kopiur-differences.md).";
         NotReconciled: Error, ReadOperatorLogs, "The operator has not processed this object. Check that the operator is running, that Kopiur is stopped, and the object's events.";
         RollbackUnfinished: Error, NoCommand, "`kubectl holdfast rollback` stopped this workload and has not started it again. Unless that command is still running, run it again.";

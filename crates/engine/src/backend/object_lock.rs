@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 
 const PARALLEL_REQUESTS: usize = 32;
-/// After this many objects in a row without an answer, the server is down and not merely failing for some.
+/// The server counts as down once this many requests in a row get no answer.
 const MAX_UNANSWERED: usize = 2 * PARALLEL_REQUESTS;
 const RETRIES: u64 = 3;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);

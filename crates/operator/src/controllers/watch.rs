@@ -1,13 +1,15 @@
 //! Watches the backup custom resources, Holdfast's Jobs, Namespaces, PVCs and PersistentVolumes, and keeps the cache up to date.
 
+use crate::audit;
 use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::cache::volumes::VolumeView;
-use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed};
+use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed, Term};
 use crate::context::Context;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use holdfast_api::audit::DeletedKind;
 use holdfast_api::decode::Decoded;
 use holdfast_api::names;
 use holdfast_runtime::supervisor::Tasks;
@@ -15,7 +17,7 @@ use holdfast_runtime::write::Object;
 use holdfast_runtime::{read, watch};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::core::PartialObjectMeta;
+use kube::core::{ObjectMeta, PartialObjectMeta};
 use kube::runtime::watcher::Event;
 use kube::{Api, Resource};
 use std::collections::BTreeSet;
@@ -105,6 +107,14 @@ impl Feed {
         let events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
         let mut events = read_ahead(events);
         while let Some(event) = events.recv().await {
+            // First, so that a reconcile finds the user of each change in the cache.
+            if let Ok(event @ (Event::InitApply(object) | Event::Apply(object) | Event::Delete(object))) =
+                &event
+            {
+                let is_gone = matches!(event, Event::Delete(_));
+                confirm_requests(&ctx, kind, &K::kind(&()), object.meta(), is_gone);
+            }
+
             match event {
                 Ok(Event::Init) => apply(Change::ListBegins(kind)),
                 Ok(Event::InitDone) => apply(Change::ListEnds(kind)),
@@ -152,6 +162,50 @@ fn read_ahead<T: Send + 'static>(mut events: BoxStream<'static, T>) -> mpsc::Rec
         }
     });
     receiver
+}
+
+/// Confirms and logs the users' requests that a watched object shows to have succeeded.
+fn confirm_requests(ctx: &Context, kind: Kind, kind_name: &str, metadata: &ObjectMeta, is_gone: bool) {
+    let is_deleted = is_gone || metadata.deletion_timestamp.is_some();
+    let name = metadata.name.as_deref().unwrap_or_default();
+    let now = ctx.clock.now();
+
+    for (change, user) in ctx.audit.confirm(metadata, is_deleted, now) {
+        if kind == Kind::Namespace
+            && ctx
+                .cache
+                .iter_snapshots([Term::Namespace(name)].into())
+                .next()
+                .is_none()
+        {
+            continue;
+        }
+        let request = match change {
+            audit::Change::Delete => "delete",
+            audit::Change::Annotate(key, _) => key.rsplit('/').next().unwrap_or(key),
+        };
+        let (user, namespace) = (
+            user.as_deref().unwrap_or(audit::UNKNOWN),
+            metadata.namespace.as_deref(),
+        );
+        tracing::info!(
+            action = "request",
+            user,
+            request,
+            kind = kind_name,
+            namespace,
+            name,
+            "audit"
+        );
+    }
+
+    let owner = match kind {
+        Kind::Schedule if is_deleted => DeletedKind::SnapshotSchedule,
+        Kind::Policy if is_deleted => DeletedKind::SnapshotPolicy,
+        Kind::Namespace if is_deleted => DeletedKind::Namespace,
+        _ => return,
+    };
+    ctx.audit.owner_deleted(owner, metadata, now);
 }
 
 /// Applies a change to the cache, then tells quota accounting if Snapshots were affected.

@@ -263,9 +263,14 @@ pub fn own_mover(jobs: &[Arc<JobView>], status: BackupStatus) -> OwnMover {
     }
 }
 
-/// Applies the acknowledgement and hold of `plan` to a repository status. Never clears a hold.
+/// Applies the acknowledgement and hold of `plan` to a repository status. Never clears a hold. `user` has set the
+/// annotation.
 #[must_use]
-pub fn recorded(mut protection: DeletionProtectionStatus, plan: &RepositoryPlan) -> DeletionProtectionStatus {
+pub fn recorded(
+    mut protection: DeletionProtectionStatus,
+    plan: &RepositoryPlan,
+    user: Option<String>,
+) -> DeletionProtectionStatus {
     match &plan.acknowledgement {
         AcknowledgementChange::Keep => {}
         AcknowledgementChange::Record(record) => {
@@ -273,6 +278,7 @@ pub fn recorded(mut protection: DeletionProtectionStatus, plan: &RepositoryPlan)
                 value: record.value.clone(),
                 max_deletion_timestamp: record.effective,
                 seen_at: record.seen_at,
+                user,
             });
         }
         AcknowledgementChange::Forget => protection.acknowledgement = None,

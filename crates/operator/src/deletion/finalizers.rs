@@ -3,7 +3,7 @@
 
 use super::member::Member;
 use super::member_status::Written;
-use super::{RETRY_DELAY, Reconciler};
+use super::{RETRY_DELAY, Reconciler, trail};
 use crate::context::{Context, Error};
 use crate::metrics::DeletionOutcome;
 use crate::recycle_bin;
@@ -109,6 +109,8 @@ impl Reconciler<'_> {
         if let Some(Event { kind, reason, note }) =
             event(member, decision.verdict, self.explain(plan, decision))
         {
+            let by = trail::deleted_by(ctx, &self.observed, member.uid());
+            let note = trail::with_user(by.as_ref(), note);
             let published = ctx
                 .events
                 .publish(member, kind, reason, &note, "KeepSnapshot")

@@ -3,6 +3,7 @@
 use crate::cache::keys::ObjectKey;
 use crate::cache::recycle_bin::{SourceKey, policy_key};
 use crate::cache::views::SnapshotView;
+use holdfast_api::audit::DeletedBy;
 use holdfast_api::events::Subject;
 use holdfast_api::snapshot::DeletionStatus;
 use holdfast_api::{DeletedSnapshot, names};
@@ -159,6 +160,18 @@ impl Member {
         }
     }
 
+    /// The stored record of who deleted the Snapshot.
+    pub fn deleted_by(&self) -> Option<&DeletedBy> {
+        match self {
+            Self::Snapshot(_) => self.deletion()?.deleted_by.as_deref(),
+            Self::Entry { entry, .. } => entry.spec.snapshot.deleted_by.as_deref(),
+        }
+    }
+
+    pub fn approved_by(&self) -> Option<&str> {
+        self.deletion()?.approved_by.as_deref()
+    }
+
     /// The name of the delete Job that the status assigns the member to.
     pub fn assigned_job(&self) -> Option<&str> {
         self.deletion()?.job.as_deref()
@@ -188,6 +201,15 @@ impl Member {
 impl From<&Arc<SnapshotView>> for Member {
     fn from(view: &Arc<SnapshotView>) -> Self {
         Self::Snapshot(Arc::clone(view))
+    }
+}
+
+impl From<DeletedSnapshot> for Member {
+    fn from(entry: DeletedSnapshot) -> Self {
+        Self::Entry {
+            entry: Arc::new(entry),
+            kept_ids: Vec::new(),
+        }
     }
 }
 

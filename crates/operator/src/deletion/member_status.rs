@@ -2,8 +2,11 @@
 //! the decision was based on, so it fails if the member has been modified since.
 
 use super::member::{Member, NO_RESULT};
+use super::trail::{self, Action};
+use crate::audit::UNKNOWN;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
+use holdfast_api::audit::DeletedBy;
 use holdfast_api::conditions::{self, ConditionStatus, DELETION_BLOCKED, DELETION_HELD};
 use holdfast_api::diff;
 use holdfast_api::snapshot::{DeletionStatus, SnapshotPhase};
@@ -103,9 +106,22 @@ impl StatusUpdate {
         self
     }
 
+    pub fn deleted_by(mut self, by: DeletedBy) -> Self {
+        self.deletion().deleted_by = Some(Box::new(by));
+        self
+    }
+
+    /// Records an approval, whose user may be unknown.
+    pub fn approved_by(mut self, user: Option<&str>) -> Self {
+        self.deletion().approved_by = Some(user.unwrap_or(UNKNOWN).to_owned());
+        self
+    }
+
     /// Sets `DeletionHeld`, and prepares its event.
     pub fn held(mut self, reason: Reason, message: &str, repository: Option<RepositoryKey>) -> Self {
         self.phase = Some(SnapshotPhase::Deleting);
+        // An earlier approval has been withdrawn.
+        self.deletion().approved_by = None;
         self.hold_event = Some(HoldEvent {
             note: message.to_owned(),
             repository,
@@ -257,6 +273,11 @@ impl StatusUpdate {
             }
         }
 
+        if self.hold_event.is_some() {
+            trail::log(Action::Hold, &stored);
+        } else if stored.approved_by() != self.member.approved_by() {
+            trail::log(Action::Approval, &stored);
+        }
         Ok(stored)
     }
 }

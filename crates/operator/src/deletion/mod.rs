@@ -17,6 +17,7 @@ pub(crate) mod preflight;
 pub(crate) mod queue;
 mod repository_status;
 mod retained;
+pub(crate) mod trail;
 mod waiting;
 
 use crate::cache::keys::{QueueKey, RepositoryKey};

@@ -249,6 +249,7 @@ pub fn queue(
         key,
         misses: &inputs.misses,
         uncached,
+        slow_until: ctx.audit.slow_until(),
     };
 
     let is_done = |member: &Member| is_confirmed(member.deletion()) && !is_in_batch(jobs, member.uid());
@@ -431,6 +432,8 @@ struct Sources<'a> {
     key: &'a QueueKey,
     misses: &'a CacheMisses,
     uncached: &'a Uncached,
+    /// See [`crate::audit::Audit::slow_until`].
+    slow_until: Timestamp,
 }
 
 impl Sources<'_> {
@@ -457,7 +460,7 @@ impl Sources<'_> {
         let schedule = self.uncached.schedule(cache, self.misses, view);
 
         let related = Related {
-            first_seen: pending.first_seen,
+            first_seen: pending.first_seen.max(self.slow_until),
             owner: facts::owner(owner_uid, schedule.as_ref().map(|schedule| &schedule.metadata)),
             schedule_cascade: facts::schedule_cascade(owner_uid, schedule.as_ref()),
             namespace: facts::namespace(self.uncached.namespace(cache, &snapshot_key.namespace)),

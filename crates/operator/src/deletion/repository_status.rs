@@ -3,14 +3,15 @@
 //!
 //! A hold is recorded before any Snapshot is updated and is cleared last, so a crash never lifts it.
 
-use super::{BLOCKED_DELAY, Reconciler, facts, preflight};
+use super::{BLOCKED_DELAY, Reconciler, facts, preflight, trail};
+use crate::audit::Change;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
 use crate::context::Error;
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use crate::repository_state::{scan, status};
-use holdfast_api::conditions;
 use holdfast_api::repository::{DeletionProtectionStatus, RepositoryStatus};
+use holdfast_api::{conditions, names};
 use holdfast_core::deletion::{DeletionPlan, LatchChange, MassDeletionCondition, QueueLatchChange, messages};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::condition_set::ConditionSet;
@@ -51,7 +52,15 @@ impl Reconciler<'_> {
             };
 
             let before = view.protection();
-            let after = facts::recorded(view.protection(), planned);
+            let approval = Change::Annotate(
+                names::ALLOW_MASS_DELETION,
+                view.annotation(names::ALLOW_MASS_DELETION),
+            );
+            let user = self
+                .ctx
+                .audit
+                .user(view.metadata.uid.as_deref().unwrap_or_default(), approval);
+            let after = facts::recorded(view.protection(), planned, user);
             if after != before {
                 self.update_repository(&view, |status| status.deletion_protection = Some(after.clone()))
                     .await?;
@@ -61,7 +70,7 @@ impl Reconciler<'_> {
                 && let Some(approval) = &after.acknowledgement
             {
                 let up_to = approval.max_deletion_timestamp;
-                tracing::info!(repository = %view.key, %up_to, "deletions approved");
+                tracing::info!(repository = %view.key, %up_to, user = approval.user, "deletions approved");
             }
 
             if after.invalid_acknowledgement != before.invalid_acknowledgement
@@ -109,6 +118,7 @@ impl Reconciler<'_> {
                 continue;
             };
 
+            let users = trail::of_hold(ctx, &self.observed, plan, &planned.key);
             self.update_repository(&view, |status| {
                 if planned.latest_held_deletion_at == LatchChange::Clear {
                     // A hold also ends when somebody removes the finalizers, which leaves the data without Snapshots.
@@ -122,8 +132,9 @@ impl Reconciler<'_> {
                 }
 
                 if let Some(MassDeletionCondition { held, reason }) = planned.condition()
-                    && let Some(message) = messages::mass_deletion(ANNOTATION_KEYS, planned)
+                    && let Some(mut message) = messages::mass_deletion(ANNOTATION_KEYS, planned)
                 {
+                    message.extend(users.map(|users| format!(" {users}")));
                     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
                     list.set(conditions::MASS_DELETION_HELD, held.into(), reason, &message);
                 }

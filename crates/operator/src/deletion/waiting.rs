@@ -6,7 +6,7 @@
 
 use super::member_status::{HoldEvent, StatusUpdate, Written};
 use super::queue::missing_job;
-use super::{CACHE_DELAY, RETRY_DELAY, Reconciler};
+use super::{CACHE_DELAY, RETRY_DELAY, Reconciler, trail};
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
@@ -14,9 +14,7 @@ use crate::jobs::{self, NoResult};
 use crate::repository_state::acknowledgement::ANNOTATION_KEYS;
 use holdfast_api::conditions::{self, ConditionStatus, DELETION_BLOCKED};
 use holdfast_api::names;
-use holdfast_core::deletion::{
-    Decision, DeletionPlan, DeletionVerdict, HeldChange, NamespaceState, Owner, SnapshotFacts, Wait, messages,
-};
+use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, HeldChange, Wait, messages};
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::events::Published;
 use holdfast_runtime::tasks::run_all;
@@ -51,37 +49,6 @@ struct WriteOutcome {
     written: Written,
     /// The repository to notify of a new hold, because the Snapshot's namespace accepts no events.
     notify: Option<RepositoryKey>,
-}
-
-/// The first sentence of `DeletionHeld`, which the plugin shows. It is recorded when the hold begins, because the deleted
-/// object may be re-created, and a later deletion is not the cause.
-fn what_happened(ctx: &Context, view: &SnapshotView, facts: &SnapshotFacts) -> String {
-    if facts.namespace_state == NamespaceState::Terminating {
-        let name = &facts.namespace;
-        return format!(
-            "The namespace `{name}` was deleted, and the repository has `onNamespaceDelete: Delete`."
-        );
-    }
-
-    if let Some(schedule) = view.schedule_owner()
-        && matches!(facts.owner, Owner::Gone | Owner::Replaced | Owner::Terminating)
-    {
-        let name = &schedule.name;
-        return format!("The schedule `{name}` was deleted, and has `onScheduleDelete: Delete`.");
-    }
-
-    // A policy lets go of its finalizer as soon as its Snapshots are terminating, so its settings are unknown.
-    if let Some(key) = view.policy()
-        && ctx.cache.policy(&key).is_none_or(|policy| {
-            let is_successor = policy.creation_timestamp() > view.creation_timestamp()
-                && policy.creation_timestamp() >= view.metadata.deletion_timestamp;
-            is_successor || policy.metadata.deletion_timestamp.is_some()
-        })
-    {
-        return format!("The policy `{}` was deleted.", key.name);
-    }
-
-    "A user or a controller deleted the Snapshots.".to_owned()
 }
 
 impl Reconciler<'_> {
@@ -134,7 +101,7 @@ impl Reconciler<'_> {
     ) -> Option<StatusUpdate> {
         let member = self.observed.members.get(&decision.uid)?;
         let message = || self.explain(plan, decision);
-        let mut update = StatusUpdate::new(member, self.now);
+        let mut update = trail::update(self.ctx, &self.observed, member, self.now);
 
         // The assigned Job was cancelled or never created.
         if member.assigned_job().is_some() && !self.observed.is_in_batch(&decision.uid) {
@@ -146,8 +113,10 @@ impl Reconciler<'_> {
             return Some(update);
         };
         if decision.held_change == HeldChange::Set {
-            let facts = self.observed.snapshot_facts(&decision.uid)?;
-            let message = format!("{} {}", what_happened(self.ctx, view, facts), message());
+            let by = trail::deleted_by(self.ctx, &self.observed, &decision.uid)?;
+            let setting = by.setting().map(|text| format!(" {text}")).unwrap_or_default();
+            let message = format!("{by}{setting} {}", message());
+            update = update.deleted_by(by);
             return Some(update.held(decision.verdict.reason(), &message, decision.repository.clone()));
         }
 

@@ -12,6 +12,7 @@ use crate::cache::keys::QueueKey;
 use crate::context::{Context, Error};
 use crate::deletion::member::{Member, NO_RESULT};
 use crate::deletion::member_status::{StatusUpdate, Written};
+use crate::deletion::trail::{self, Action};
 use crate::deletion::{BLOCKED_DELAY, RETRY_DELAY, Reconciler, finalizers};
 use crate::jobs::{self, NoResult, Output};
 use crate::metrics::{BatchOutcome, DeletionOutcome, MemberOutcome};
@@ -21,7 +22,6 @@ use crate::repository_state::{batch_log, lock, usage};
 use holdfast_core::deletion::{Withdraw, messages};
 use holdfast_core::purge::split::{self, CrashedJob, SplitState, SplitStep};
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_runtime::tasks::run_all;
@@ -185,7 +185,7 @@ impl Reconciler<'_> {
         cancelled: Option<&String>,
     ) -> Result<(), Error> {
         if result.code.confirms() {
-            return self.record_deleted(member, job, result.code).await;
+            return self.record_deleted(member, result.code).await;
         }
         // Already recorded by an interrupted reconcile.
         if member.assigned_job() != Some(job) {
@@ -221,7 +221,7 @@ impl Reconciler<'_> {
     }
 
     /// Removes a member whose data is confirmed to be gone.
-    async fn record_deleted(&self, member: &Member, job: &str, code: ResultCode) -> Result<(), Error> {
+    async fn record_deleted(&self, member: &Member, code: ResultCode) -> Result<(), Error> {
         let ctx = self.ctx;
         if member.entry().is_some()
             && let Some(latest) = ctx.cache.bin_entry(&member.key())
@@ -235,13 +235,7 @@ impl Reconciler<'_> {
 
         remove_deleted(ctx, StatusUpdate::new(member, self.now).deleted(code.outcome())).await?;
 
-        tracing::info!(
-            object = %member.key(),
-            snapshot_id = member.snapshot_id().map(SnapshotId::as_str),
-            %job,
-            outcome = code.outcome(),
-            "the backup is deleted from the repository"
-        );
+        trail::log(Action::Deletion, member);
         ctx.metrics.deletion(member.tenant(), DeletionOutcome::Deleted);
         ctx.metrics.batch_members(MemberOutcome::Deleted, 1);
         Ok(())

@@ -15,6 +15,7 @@ use crate::context::{Context, Error};
 use crate::deletion::member::Member;
 use crate::deletion::member_status::{Assignment, StatusUpdate, Written};
 use crate::deletion::queue::{ObservedQueue, Uncached, UnseenDeletion};
+use crate::deletion::trail;
 use crate::deletion::{BLOCKED_DELAY, CACHE_DELAY, POLL_DELAY, RETRY_DELAY, Reconciler, preflight};
 use crate::jobs::{self, Mover, Owner, StartError};
 use crate::repository_state::access::extra_connect_seconds;
@@ -22,7 +23,7 @@ use crate::repository_state::backups::Backups;
 use crate::repository_state::batch_log::{self, LogEntry};
 use crate::repository_state::lock::{self, Operation};
 use holdfast_api::names;
-use holdfast_core::deletion::{Batch, DeletionPlan, DeletionVerdict, HeldCondition};
+use holdfast_core::deletion::{Batch, DeleteReason, DeletionPlan, DeletionVerdict, HeldCondition};
 use holdfast_core::purge::names::repository_label;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::SnapshotId;
@@ -276,7 +277,7 @@ impl Reconciler<'_> {
                 continue;
             };
 
-            let update = StatusUpdate::new(member, self.now);
+            let mut update = trail::update(self.ctx, observed, member, self.now);
             match justifications.admit(self.ctx, self.key, member, reason) {
                 Admission::Full => break,
                 Admission::Postponed => {}
@@ -287,6 +288,9 @@ impl Reconciler<'_> {
                     let held = observed
                         .snapshot_facts(uid)
                         .map_or(HeldCondition::NotHeld, |facts| facts.held);
+                    if reason == DeleteReason::Acknowledged {
+                        update = update.approved_by(trail::approver(&repository).as_deref());
+                    }
                     let assignment = update.assigned(&repository.key, &job_name, reason, held);
                     items.push(Item {
                         spec,

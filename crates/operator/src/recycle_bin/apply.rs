@@ -5,26 +5,29 @@
 
 use super::undelete::{Placement, caused_prunes, undeleted};
 use super::{Action, Findings, ReviewInputs};
+use crate::audit::{Change, UNKNOWN};
 use crate::cache::CachedNamespace;
-use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::keys::{ObjectKey, QueueKey, resolve};
 use crate::cache::recycle_bin::policy_key;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::deletion::member_status::{StatusUpdate, Written};
 use crate::deletion::queue::{ObservedQueue, Uncached};
 use crate::deletion::{
-    BLOCKED_DELAY, CACHE_DELAY, RETRY_DELAY, Reconciler, facts, finalizers, preflight, settings,
+    BLOCKED_DELAY, CACHE_DELAY, RETRY_DELAY, Reconciler, facts, finalizers, preflight, settings, trail,
 };
 use crate::jobs::Owner;
 use crate::metrics::DeletionOutcome;
 use crate::purge::BatchJob;
 use crate::repository_state::binned::entry_of;
 use crate::repository_state::snapshot_status::needs_pin_result;
-use holdfast_api::bin::Cause;
+use holdfast_api::audit::{DeletedBy, DeletedKind};
+use holdfast_api::bin::{Cause, DeletedSnapshotStatus};
 use holdfast_api::snapshot::UnmanagedCause;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
 use holdfast_core::deletion::{Decision, DeletionPlan, DeletionVerdict, RetainReason, Rule};
 use holdfast_core::reasons::Reason;
+use holdfast_core::text::escape;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
 use holdfast_runtime::tasks::{run_all, wait_until};
@@ -148,12 +151,15 @@ impl Reconciler<'_> {
         }
 
         let repository = observed.repositories.get(decision.repository.as_ref()?)?;
-        let cause = if decision.rule == Rule::PruneAnnotation {
-            super::prune_cause(view)
+        let (cause, by) = if decision.rule == Rule::PruneAnnotation {
+            (super::prune_cause(view), None)
         } else {
-            Cause::External
+            (
+                Cause::External,
+                trail::deleted_by(self.ctx, observed, &decision.uid),
+            )
         };
-        let entry = super::entry(self.ctx, view, repository, cause, window, self.now)?;
+        let entry = super::entry(self.ctx, view, repository, cause, by, window, self.now)?;
         Some(Move { view, entry })
     }
 
@@ -402,6 +408,7 @@ async fn finish_move(
                 key.name,
                 names::UNDELETE
             );
+            let note = trail::with_user(entry.spec.snapshot.deleted_by.as_deref(), note);
             ctx.events
                 .publish(&entry, EventType::Normal, Reason::MovedToBin, &note, "MoveToBin")
                 .await;
@@ -444,22 +451,40 @@ async fn act(
             }
             ctx.writer.update(entry, patch).await?;
         }
-        Action::SetStatus(status) => {
-            let mut entry = entry.clone();
-            if status.hold.is_none()
-                && status.approved_at.is_none()
-                && let Some(time) = entry.hold_ended_at(ctx.clock.now())
-            {
-                let patch = json!({ "metadata": { "annotations": { names::HOLD_ENDED_AT: time } } });
-                entry = ctx.writer.update(&entry, patch).await?;
-            }
-
-            if let Some(patch) = diff::merge_patch(&entry.status.clone().unwrap_or_default(), &**status) {
-                ctx.writer.update_status(&entry, patch).await?;
-            }
-        }
+        Action::SetStatus(status) => set_status(ctx, entry.clone(), (**status).clone()).await?,
     }
 
+    Ok(())
+}
+
+/// Stores a new hold, its end or its approval.
+async fn set_status(
+    ctx: &Context,
+    mut entry: DeletedSnapshot,
+    mut status: DeletedSnapshotStatus,
+) -> Result<(), Error> {
+    if status.hold.is_none()
+        && status.approved_at.is_none()
+        && let Some(time) = entry.hold_ended_at(ctx.clock.now())
+    {
+        let patch = json!({ "metadata": { "annotations": { names::HOLD_ENDED_AT: time } } });
+        entry = ctx.writer.update(&entry, patch).await?;
+    }
+
+    let mut action = (status.hold.is_some() && entry.hold().is_none()).then_some(trail::Action::Hold);
+    if status.approved_at.is_some() && !entry.is_approved() {
+        let key = resolve(entry.repository(), &entry.spec.snapshot.namespace);
+        let user = key.and_then(|key| trail::approver(&*ctx.cache.repository(&key)?));
+        status.deletion.get_or_insert_default().approved_by = user.or(Some(UNKNOWN.to_owned()));
+        action = Some(trail::Action::Approval);
+    }
+
+    if let Some(patch) = diff::merge_patch(&entry.status.clone().unwrap_or_default(), &status) {
+        let stored = ctx.writer.update_status(&entry, patch).await?;
+        if let Some(action) = action {
+            trail::log(action, &stored.into());
+        }
+    }
     Ok(())
 }
 
@@ -498,6 +523,12 @@ async fn undelete(ctx: &Context, entry: &DeletedSnapshot, placement: Placement) 
     if object.status.as_ref().is_none_or(|status| status.phase.is_none()) {
         undeleted.status["observedGeneration"] = json!(object.metadata.generation);
         ctx.writer.update_status(&object, undeleted.status).await?;
+
+        let user = trail::requester(ctx, entry, names::UNDELETE);
+        trail::log(trail::Action::Undeletion(user.as_deref()), &entry.clone().into());
+        undeleted
+            .message
+            .extend(user.map(|user| format!(" Requested by {}.", escape(user))));
         ctx.events
             .publish(
                 &object,
@@ -583,8 +614,23 @@ pub async fn delete_now(
     }
 
     let now = ctx.clock.now();
-    let Some(mut entry) = super::entry(ctx, view, &repository, Cause::External, SignedDuration::ZERO, now)
-    else {
+    let by = DeletedBy {
+        user: ctx
+            .audit
+            .user(view.uid(), Change::Annotate(names::DELETE_NOW, None)),
+        kind: DeletedKind::Snapshot,
+        name: view.name_any(),
+        time: now,
+    };
+    let Some(mut entry) = super::entry(
+        ctx,
+        view,
+        &repository,
+        Cause::External,
+        Some(by),
+        SignedDuration::ZERO,
+        now,
+    ) else {
         return Ok(Next::After(RETRY_DELAY));
     };
 

@@ -15,6 +15,7 @@ use crate::cache::keys;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Context;
 use crate::repository_state::binned::{entry_name, storage_id};
+use holdfast_api::audit::DeletedBy;
 use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::deletion::PrunedBy;
@@ -50,6 +51,7 @@ fn entry(
     view: &SnapshotView,
     repository: &RepositoryView,
     cause: Cause,
+    deleted_by: Option<DeletedBy>,
     window: SignedDuration,
     now: Timestamp,
 ) -> Option<DeletedSnapshot> {
@@ -78,6 +80,7 @@ fn entry(
         namespace: key.namespace.clone(),
         uid: view.uid().to_owned(),
         deleted_at,
+        deleted_by: deleted_by.map(Box::new),
         policy: view.policy().map(|policy| policy.name),
         pvc: view.recorded_pvc().map(str::to_owned),
         original_name: view.annotation(names::ORIGINAL_NAME).map(str::to_owned),

@@ -26,7 +26,7 @@ use views::{BackupView, JobView, NamespaceView, QuotaView, StrategyRef, Strategy
 
 /// The shared cache, fed by one watch per kind.
 pub struct Cache {
-    /// A plain lock would deadlock if a reader nested a second read behind a waiting writer.
+    /// Recursive, because a reader can take the lock again while a writer waits.
     state: RecursiveRwLock<State>,
     complete: watch::Sender<bool>,
     limits_version: watch::Sender<u64>,

@@ -2,8 +2,10 @@
 //! Deployment.
 
 use crate::tier::Timers;
+use crate::wait::{Poll, until};
 use anyhow::{Context, Result};
 use holdfast_api::names;
+use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DynamicObject, PostParams};
@@ -14,6 +16,7 @@ use kube::{Client, Config, Resource};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Name of the operator's Deployment as the chart installs it.
 pub const DEPLOYMENT: &str = "holdfast-operator";
@@ -105,6 +108,19 @@ impl Lab {
             client: Client::try_from(config)?,
             ..self.clone()
         })
+    }
+
+    /// Waits until the operator has enabled its audit webhook, which it disables while the machine is overloaded.
+    pub async fn records_users(&self, limit: Duration) -> Result<()> {
+        let api: Api<ValidatingWebhookConfiguration> = Api::all(self.client.clone());
+        until("the audit webhook to be enabled", limit, || async {
+            let configuration = api.get(names::AUDIT_WEBHOOK_CONFIGURATION).await?;
+            Ok(match configuration.webhooks.as_deref() {
+                Some([_probe, _requests]) => Poll::Ready(()),
+                Some(_) | None => Poll::Pending(format!("{:?}", configuration.metadata.annotations)),
+            })
+        })
+        .await
     }
 
     /// Creates an object of any kind.

@@ -35,6 +35,10 @@ const CLUSTER_SCOPED: &[(&str, &str)] = &[
     ("v1", "Namespace Node PersistentVolume"),
     ("storage.k8s.io/v1", "StorageClass CSIDriver"),
     ("snapshot.storage.k8s.io/v1", "VolumeSnapshotClass"),
+    (
+        "admissionregistration.k8s.io/v1",
+        "ValidatingWebhookConfiguration",
+    ),
     ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
 ];
 

@@ -32,6 +32,8 @@ static VOLATILE: LazyLock<Regex> = LazyLock::new(|| {
         r"[·●]{14}",
         // Sizes below 1 MiB are mostly metadata.
         r"\b[\d.]+ (B|KiB)\b|cozystack\.io/size \d+(k|Ki)? ",
+        // The administrator of the local cluster or of kind, whom a deletion names.
+        r"\b(holdfast|kubernetes)-admin\b",
         // The rule below a heading is as wide as its column.
         r"-{3,}",
     ];

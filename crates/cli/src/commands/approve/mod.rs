@@ -13,7 +13,7 @@ use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use crate::backups::approval::{self, Review};
-use crate::backups::deletions::Listing;
+use crate::backups::deletions::{Listing, who_deleted};
 use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::kinds::Kind;
@@ -91,6 +91,9 @@ async fn approve_deletions(connection: &Connection, args: &Args, style: Style) -
     if let Some(explanation) = listing.explain_holds(connection, key.namespace()).await.get(key) {
         note!("{explanation}");
     }
+    if let Some(who) = who_deleted(&review.binned, key.namespace()) {
+        note!("In the recycle bin: {who}");
+    }
     print_stderr(&render(
         &review,
         key,
@@ -112,7 +115,7 @@ async fn approve_deletions(connection: &Connection, args: &Args, style: Style) -
 
     approval::write(connection, key, &review.value).await?;
     if args.output.is_structured() {
-        let deletions: Vec<_> = review.wave.iter().chain(&review.binned).collect();
+        let deletions: Vec<_> = review.all().collect();
         return args.output.serialize(&json!({
             "approved": true, "repository": key.to_string(), "value": review.value, "deletions": deletions,
         }));

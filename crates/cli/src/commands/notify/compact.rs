@@ -53,6 +53,7 @@ fn group(object: &AnyObject) -> Option<String> {
     let snapshot = object.get::<Snapshot>();
     let entry = object.get::<DeletedSnapshot>().map(Deletion::of_entry);
     let conditions = object.conditions().iter();
+    let deleted_by = snapshot.and_then(|s| s.status.as_ref()?.deletion.as_ref()?.deleted_by.as_ref());
 
     let key = json!([
         object.kind.name,
@@ -66,6 +67,7 @@ fn group(object: &AnyObject) -> Option<String> {
             .map(|entry| (&entry.policy, &entry.pvc, entry.state, entry.is_routine())),
         object.snapshot_phase(),
         object.meta().deletion_timestamp.is_some(),
+        deleted_by.map(|by| (&by.user, by.owner(""))),
         conditions
             .map(|c| [&c.type_, &c.status, &c.reason])
             .collect::<Vec<_>>(),

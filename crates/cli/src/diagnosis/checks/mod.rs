@@ -22,6 +22,7 @@ mod stopped;
 mod tests;
 
 use holdfast_api::Snapshot;
+use holdfast_api::audit::Counts;
 use holdfast_api::conditions::MASS_DELETION_HELD;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
@@ -81,7 +82,8 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
 
 /// Adds what happened to each finding that reports held Snapshots.
 fn explain_holds(inventory: &Inventory, findings: Vec<Finding>) -> Vec<Finding> {
-    let holds = deletions::explain_holds(inventory.iter::<Snapshot>(), &inventory.typed());
+    // The inventory of a notification has only one of several similar Snapshots.
+    let holds = deletions::explain_holds(inventory.iter::<Snapshot>(), &inventory.typed(), Counts::Omitted);
 
     let explained = findings.into_iter().map(|finding| {
         let is_hold =

@@ -40,16 +40,21 @@ pub fn findings(inventory: &Inventory, volumes: &[Volume<'_>], now: Timestamp) -
         .map(|finding| finding.with([logs.clone()]));
     of_deployment(&inventory.operator)
         .into_iter()
-        .chain(refused_scrape(&inventory.operator))
+        .chain(of_ports(&inventory.operator))
         .chain(effects)
         .collect()
 }
 
-/// Only a warning, because any pod can cause it.
-fn refused_scrape(operator: &Operator) -> Option<Finding> {
+/// Only warnings: any pod can cause a refused scrape, and the protection does not depend on the audit webhook.
+fn of_ports(operator: &Operator) -> impl Iterator<Item = Finding> {
     let object = ObjectName::new::<Deployment>(Some(&operator.namespace), DEPLOYMENT);
-    let message = operator.refused_scrape.as_ref()?;
-    Some(Finding::new(Warning, &object, Reason::ScrapeRefused, message))
+    let problems = [
+        (Reason::ScrapeRefused, &operator.refused_scrape),
+        (Reason::AuditWebhookUnreachable, &operator.audit_problem),
+    ];
+    let problems = problems.into_iter();
+    problems
+        .filter_map(move |(reason, message)| Some(Finding::new(Warning, &object, reason, message.as_ref()?)))
 }
 
 fn of_deployment(operator: &Operator) -> Option<Finding> {

@@ -100,7 +100,7 @@ async fn held_deletion_can_be_followed_until_its_data_is_deleted() {
         "object=backup/nas condition=MassDeletionHeld status=True reason=ThresholdExceeded",
         "object=backup/a condition=DeletionHeld status=False",
         "operation=snapshot-delete-batch",
-        r#"the backup is deleted from the repository object=backup/a snapshot_id="id-a""#,
+        r#"audit action="deletion" user="unknown" namespace="backup""#,
         "delete Job finished",
     ]);
     log.assert_has(&["object=backup/nas condition=MassDeletionHeld status=False"]);

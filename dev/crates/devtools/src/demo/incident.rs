@@ -5,6 +5,7 @@
 //! the operator's reports.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::names;
@@ -126,6 +127,10 @@ impl<'a> Incident<'a> {
         heading(&format!(
             "3. The controller deletes another schedule, with {count} backups and onScheduleDelete: Delete."
         ));
+        // The protection also works in a cluster that blocks the webhook.
+        if let Err(error) = self.scenario.lab.records_users(Duration::from_secs(15)).await {
+            say(format!("Holdfast will not know who deleted it: {error:#}"));
+        }
         self.show(&format!("delete snapshotschedule {SCHEDULE}")).await?;
 
         let held = self.scenario.held(&self.members);

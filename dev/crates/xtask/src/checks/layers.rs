@@ -21,6 +21,7 @@ const LAYERS: &[&str] = &[
     "identity",
     "metrics",
     "settings",
+    "audit",
     "context",
     "provenance",
     "repository_state",
@@ -226,8 +227,9 @@ fn plugin_violations(file: &str, source: &str) -> Vec<String> {
     let rank = |name: &str| PLUGIN_LAYERS.iter().position(|layer| *layer == name);
     forbidden_paths(file, source, |module, path| {
         match (module, resolve(module, path).as_deref()) {
-            ([.., "tests" | "fixtures" | "printed_commands"] | ["testing", ..], _)
-            | (_, Some(["cache" | "testing", ..])) => false,
+            ([.., "tests" | "fixtures" | "printed_commands"], _) | (_, Some(["cache" | "testing", ..])) => {
+                false
+            }
             ([source, ..], None) if rank(source) < rank("terminal") => {
                 path.split("::").any(|name| PRINTERS.contains(&name))
             }

@@ -19,7 +19,6 @@ mod schedule_orphaned;
 mod schedule_replaced;
 mod single;
 mod unschedulable_job;
-mod walk_through;
 
 use anyhow::Result;
 use holdfast_e2e::jobs::Watch;

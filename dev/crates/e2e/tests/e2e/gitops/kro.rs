@@ -8,8 +8,9 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_api::Snapshot;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::Scenario;
-use holdfast_e2e::{Lab, eventually, objects, tier};
+use holdfast_e2e::{Lab, TIMEOUT, eventually, objects, tier};
 use kube::ResourceExt as _;
+use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
@@ -18,6 +19,8 @@ use crate::cli::User;
 const GRAPH: &str = include_str!("kro.yaml");
 const INSTANCE: &str = "backedupapp.kro.run/wiki";
 const PVCS: &str = "pvc/wiki-pages pvc/wiki-uploads";
+/// The user as which the chart of kro runs it.
+const KRO_USER: &str = "system:serviceaccount:kro-system:kro";
 const SCHEDULE: &str = "snapshotschedule/wiki";
 
 /// The instance `wiki` of the graph in `kro.yaml`.
@@ -27,6 +30,7 @@ struct Application {
     /// The IDs of the backups that were seen so far.
     backups: BTreeSet<String>,
     _controller: Child,
+    _kubeconfig: tempfile::NamedTempFile,
 }
 
 impl Application {
@@ -45,13 +49,25 @@ impl Application {
                 .await?;
         }
 
+        let mut config = Kubeconfig::read_from(&lab.kubeconfig)?;
+        for user in config
+            .auth_infos
+            .iter_mut()
+            .filter_map(|named| named.auth_info.as_mut())
+        {
+            user.impersonate = Some(KRO_USER.to_owned());
+            user.impersonate_groups = Some(vec!["system:masters".to_owned()]);
+        }
+        let kubeconfig = tempfile::NamedTempFile::new()?;
+        serde_json::to_writer(&kubeconfig, &config)?;
+
         let controller = Command::new("kro")
             .args([
                 "--metrics-bind-address=0",
                 "--health-probe-bind-address=0",
                 "--zap-log-level=error",
             ])
-            .env("KUBECONFIG", &lab.kubeconfig)
+            .env("KUBECONFIG", kubeconfig.path())
             .stdin(Stdio::null())
             .kill_on_drop(true)
             .spawn()
@@ -68,6 +84,7 @@ impl Application {
             scenario,
             backups: BTreeSet::new(),
             _controller: controller,
+            _kubeconfig: kubeconfig,
         };
         this.wait_until_ready("resourcegraphdefinition/backed-up-app")
             .await?;
@@ -242,14 +259,15 @@ async fn schedule_flaps(app: &mut Application) -> Result<()> {
 }
 
 async fn deletion_with_the_schedule_is_held_and_explained(app: &mut Application) -> Result<()> {
-    const CAUSE: &str = "The schedule `wiki` was deleted, and has `onScheduleDelete: Delete`.";
+    let cause = format!("{KRO_USER} deleted schedule wiki at");
+    app.scenario.lab.records_users(TIMEOUT).await?;
     app.run_and_delete_schedule("Delete").await?;
-    eventually("the hold", || app.user.expect("deletions", 0, CAUSE)).await?;
+    eventually("the hold", || app.user.expect("deletions", 0, &cause)).await?;
 
     app.configure(json!({ "scheduled": true, "cron": "@yearly", "onScheduleDelete": "Retain" }))
         .await?;
     app.user
-        .expect("deletions", 0, "The schedule exists again.")
+        .expect("deletions", 0, "The schedule now exists again.")
         .await?;
     app.user
         .expect("undelete repository/vault", 0, "Undeleted")

@@ -95,7 +95,7 @@ async fn protect_busy_database(name: &str, class: &str) -> Result<Reader> {
     Ok(reader)
 }
 
-const WARNING: &str = "may be inconsistent because the database file pgdata/";
+const WARNING: &str = "may be inconsistent because pgdata/";
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, databases"]

@@ -1,6 +1,7 @@
 //! Scenarios that need the whole cluster: they restart or reconfigure the operator, delete CRDs, or saturate
 //! the node. `.config/nextest.toml` runs each of them alone.
 
+mod audit;
 mod auto_protect;
 mod deletion_race;
 mod job_limit;
@@ -14,4 +15,5 @@ mod quota_outage;
 mod sigkill;
 mod uninstall;
 mod velero;
+mod walk_through;
 mod whole_cluster;

@@ -5,6 +5,7 @@
 #[macro_use]
 pub mod terminal;
 mod accidents;
+mod audit;
 mod auto_protect;
 pub mod browsing;
 mod cleanup;
@@ -59,6 +60,7 @@ use clap::Parser as _;
 use holdfast_api::names::OPERATOR_NAMESPACE;
 use holdfast_fakecluster::{Cluster, NAMESPACE};
 pub use holdfast_fakecluster::{Fault, Op};
+use holdfast_operator::audit::Change;
 use holdfast_operator::context::{Context, Endpoint};
 use holdfast_operator::controllers;
 use holdfast_operator::settings::Settings;
@@ -222,6 +224,19 @@ impl TestEnv {
     /// The running operator's metrics, in Prometheus' text format.
     pub fn metrics(&self) -> String {
         self.operator.borrow().as_ref().unwrap().0.metrics.runtime.text()
+    }
+
+    /// Does what the audit webhook does when `user` asks for a change to an object.
+    pub fn review(&self, user: &str, key: &str, change: Change<'_>) {
+        let uid = self.get(key)["metadata"]["uid"].take();
+        let operator = self.operator.borrow();
+        let audit = &operator.as_ref().unwrap().0.audit;
+        audit.propose(uid.as_str().unwrap(), change, user, self.now());
+    }
+
+    pub fn delete_as(&self, user: &str, key: &str) {
+        self.review(user, key, Change::Delete);
+        self.delete(key);
     }
 
     /// Makes this cluster the one that commands use, and connects to it.

@@ -275,10 +275,8 @@ impl Wiki {
         let mut snapshots = self.env.list("snapshots");
         snapshots.sort_by_key(|snapshot| snapshot["status"]["timing"]["startTime"].to_string());
         for snapshot in &snapshots[..count] {
-            self.env.delete(&format!(
-                "snapshots/{}",
-                snapshot["metadata"]["name"].as_str().unwrap()
-            ));
+            let name = snapshot["metadata"]["name"].as_str().unwrap();
+            self.env.delete_as("alice", &format!("snapshots/{name}"));
         }
         self.env.settle().await;
     }
