@@ -1,5 +1,7 @@
 //! Sends requests to a console whose cluster has fixed objects.
 
+mod live;
+
 use axum::body::{Body, to_bytes};
 use axum::http::HeaderMap;
 use holdfast_api::names;

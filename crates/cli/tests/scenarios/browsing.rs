@@ -1,6 +1,6 @@
 //! Tests which browse sessions the plugin opens and reuses. The mover's own tests cover what a session answers.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use holdfast_api::{Restore, Snapshot};
@@ -26,7 +26,20 @@ struct Keys {
     in_pods: BTreeMap<String, u32>,
 }
 
+/// What a session does when it is asked for a listing.
+#[derive(Clone, Copy)]
+pub enum SessionFault {
+    Refuses,
+    Hangs,
+    Ends,
+}
+
+pub fn set_session_fault(fault: Option<SessionFault>) {
+    FAULT.set(fault);
+}
+
 thread_local! {
+    static FAULT: Cell<Option<SessionFault>> = const { Cell::new(None) };
     static KEYS: RefCell<Option<Keys>> = const { RefCell::new(None) };
     /// The backups that sessions serve, by username and source path. Each has one file.
     static BACKUPS: RefCell<BTreeMap<String, Vec<(Backup, File)>>> = const { RefCell::new(BTreeMap::new()) };
@@ -109,6 +122,12 @@ async fn serve_files(stream: DuplexStream, backups: Vec<(Backup, File)>) -> std:
     while let Some(line) = requests.next_line().await? {
         let request: Request = serde_json::from_str(&line)?;
         let mut answer = Vec::new();
+        match FAULT.get().filter(|_| matches!(request, Request::List { .. })) {
+            Some(SessionFault::Refuses) => send(&mut answer, &Response::Error(REFUSAL.to_owned()))?,
+            Some(SessionFault::Hangs) => std::future::pending().await,
+            Some(SessionFault::Ends) => break,
+            None => {}
+        }
         for (backup, file) in backups.iter().cloned() {
             if matches!(&request, Request::Select(wanted) if wanted.id.as_ref() == Some(&backup.id)) {
                 send(&mut answer, &Response::Backup(backup))?;
@@ -129,7 +148,7 @@ async fn serve_files(stream: DuplexStream, backups: Vec<(Backup, File)>) -> std:
 }
 
 /// Makes sessions serve the first file of each stored backup.
-pub(super) fn simulate_sessions(env: &TestEnv) {
+pub fn simulate_sessions(env: &TestEnv) {
     KEYS.set(Some(Keys::default()));
     BACKUPS.take();
     env.edit_backups(|stored| {

@@ -34,7 +34,7 @@ mod properties;
 mod provenance;
 mod pruned_pvcs;
 mod published_health;
-mod quota;
+pub mod quota;
 mod reapply;
 mod recreated_objects;
 mod renamed_pvcs;

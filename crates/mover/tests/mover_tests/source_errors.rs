@@ -12,6 +12,60 @@ use std::process::Command;
 on_both_engines! {
     |engine| &Fixture::with(engine);
     failing_disk_is_reported_with_remedies_that_work: "needs root", "slow, needs kopia, root";
+    name_of_an_unreadable_file_cannot_forge_a_line: "needs root", "slow, needs kopia, root";
+    path_that_is_too_long_is_reported_with_its_cause_and_remedy, "needs kopia";
+}
+
+fn name_of_an_unreadable_file_cannot_forge_a_line(fixture: &Fixture) {
+    let (fixture, _) = Fixture::with_two_users(fixture.engine);
+    fixture.directory("source/a\x1b[2J\nNormal Succeeded", 0o700);
+
+    let items = vec![fixture.item("denied")];
+    let run = fixture.run_as(1050, Operation::Backup { items });
+
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::SourceUnreadable),
+        "{}",
+        run.message
+    );
+    assert!(
+        run.cause().contains(r"/a\u{1b}[2J\nNormal Succeeded (owner"),
+        "{:?}",
+        run.cause()
+    );
+}
+
+fn path_that_is_too_long_is_reported_with_its_cause_and_remedy(fixture: &Fixture) {
+    // No system call accepts the whole path, so the tree grows from its leaf.
+    let [top, parent] = ["source/deep", "source/parent"].map(|path| fixture.path(path));
+    fs::create_dir(&top).unwrap();
+    for _ in 0..23 {
+        fs::create_dir(&parent).unwrap();
+        fs::rename(&top, parent.join("d".repeat(199))).unwrap();
+        fs::rename(&parent, &top).unwrap();
+    }
+
+    let back_up = |item| fixture.run(Operation::Backup { items: vec![item] });
+    let run = back_up(fixture.item("long"));
+    // For `SourceUnreadable`, the plugin would advise a backup as root.
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::OperationFailed),
+        "{}",
+        run.message
+    );
+    for part in ["too long", "/deep/", "spec.files.ignoreRules"] {
+        assert!(
+            run.cause().contains(part) && run.cause().len() < 600,
+            "{}",
+            run.cause()
+        );
+    }
+
+    let mut excluding = fixture.item("excluding");
+    excluding.options.ignore = Some(vec!["/deep".to_owned()]);
+    assert_eq!(back_up(excluding).class(), None);
 }
 
 /// Deletes the fixture's `paths`, which may have wildcards, while kopia reads a file in `source/sub`.

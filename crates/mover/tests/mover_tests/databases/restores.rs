@@ -19,6 +19,7 @@ on_both_engines! {
     path_of_a_database_that_is_open_is_refused: "needs sqlite", "needs kopia, sqlite";
     log_without_its_database_is_not_written_beside_another_database: "needs sqlite", "slow, needs kopia, sqlite";
     files_that_only_have_the_names_of_logs_are_ordinary: "needs sqlite", "slow, needs kopia, sqlite";
+    text_file_that_ends_in_wal_is_ordinary: "needs sqlite", "needs kopia, sqlite";
     ignore_errors_skips_a_database_together_with_its_log: "needs sqlite", "slow, needs kopia, sqlite";
 }
 
@@ -263,6 +264,40 @@ fn files_that_only_have_the_names_of_logs_are_ordinary(fixture: &Fixture) {
         &item(fixture, &backup, Existing::Replace, &["sub/travel-journal"]),
     );
     assert_succeeds(fixture, &item(fixture, &backup, Existing::Replace, &[]));
+}
+
+fn text_file_that_ends_in_wal_is_ordinary(fixture: &Fixture) {
+    let files = |names: &[&str], text: &str| -> Files {
+        names.iter().map(|name| (name.into(), text.into())).collect()
+    };
+    let mut stored = files(
+        &["notes", "notes-wal", "solo", "encrypted"],
+        "the text in the backup",
+    );
+    let wal = Versions::create(fixture).running[&OsString::from(WAL)].clone();
+    stored.insert("encrypted-wal".into(), wal);
+    let backup = back_up(fixture, "uid", &stored);
+    write(
+        fixture,
+        "target",
+        &files(&["notes", "notes-wal", "solo", "solo-wal"], "new"),
+    );
+
+    assert_succeeds(
+        fixture,
+        &item(
+            fixture,
+            &backup,
+            Existing::Replace,
+            &["sub/notes-wal", "sub/solo"],
+        ),
+    );
+    let mut expected = files(&["notes-wal", "solo"], "the text in the backup");
+    expected.extend(files(&["notes", "solo-wal"], "new"));
+    assert!(volume(fixture) == expected);
+
+    let log = item(fixture, &backup, Existing::Replace, &["sub/encrypted-wal"]);
+    assert_refused(fixture, &log, "is the log of a database");
 }
 
 fn ignore_errors_skips_a_database_together_with_its_log(fixture: &Fixture) {

@@ -1,0 +1,278 @@
+//! Tests that the console tells the truth about actions and failures, with the real reconcilers.
+
+use holdfast_protocol::outcome::FailureClass;
+
+use super::*;
+use crate::testing::browsing::{self, SessionFault};
+use crate::testing::{Fault, Op, quota};
+
+/// A console whose actions continue between requests. It must be used inside [`with_tasks`].
+struct Live {
+    console: Rc<Console>,
+    env: TestEnv,
+}
+
+async fn with_tasks(env: TestEnv, test: impl AsyncFnOnce(Live)) {
+    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
+    LocalSet::new()
+        .run_until(Box::pin(test(Live { console, env })))
+        .await;
+}
+
+impl Live {
+    async fn send(&self, method: Method, page: &str, form: &str) -> (u16, String) {
+        let request = axum::http::Request::builder()
+            .method(method)
+            .uri(format!("/{}/{page}", self.console.token));
+        let request = request
+            .header("host", HOST)
+            .header("origin", format!("http://{HOST}"));
+        let request = request.body(Body::from(form.to_owned())).unwrap();
+        let (status, _, text) = read(Box::pin(Rc::clone(&self.console).respond(request)).await).await;
+        (status, text)
+    }
+
+    /// Reloads a page for as long as it shows only the progress.
+    async fn get(&self, page: &str) -> (u16, String) {
+        for _ in 0..1_000 {
+            let (status, text) = self.send(Method::GET, page, "").await;
+            if !text.contains("<h1>Opening the backup") {
+                return (status, text);
+            }
+        }
+        panic!("{page} never loads");
+    }
+
+    async fn expect(&self, page: &str, status: u16, parts: &[&str]) -> String {
+        let (actual, text) = self.get(page).await;
+        assert!(
+            actual == status && parts.iter().all(|part| text.contains(part)),
+            "{page}: {actual} {parts:?} {text}"
+        );
+        text
+    }
+
+    async fn act(&self, page: &str, form: &str) {
+        let (status, text) = self.send(Method::POST, page, form).await;
+        assert_eq!(status, 303, "{text}");
+    }
+
+    /// Lets time pass, and asserts the state of the newest action. Returns the page.
+    async fn expect_state(&self, after: &str, state: &str) -> String {
+        self.env.advance(after).await;
+        let (_, text) = self.get("activity?ns=shop").await;
+        let badge = text.split("<span class=\"badge").nth(1).unwrap();
+        assert!(
+            badge.split("</span>").next().unwrap().ends_with(state),
+            "{state}: {text}"
+        );
+        text
+    }
+
+    fn source(&self) -> String {
+        format!("ns=shop&source=snapshot/{}", self.env.names("snapshots")[0])
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_at_the_quota_waits_and_then_succeeds() {
+    let env = quota::protected(&[("v1", 1 << 30)]).await;
+    quota::set_limit(&env, "1Mi").await;
+    with_tasks(env, async |live| {
+        live.act("backup?ns=shop&source=wiki", "").await;
+        assert!(
+            live.expect_state("100s", "Waiting")
+                .await
+                .contains("reached its backup quota")
+        );
+        quota::set_limit(&live.env, "1Ti").await;
+        live.expect_state("2m", "Succeeded").await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_without_its_secret_waits_and_says_why() {
+    let env = TestEnv::protected().await;
+    env.delete("secrets/keys");
+    with_tasks(env, async |live| {
+        live.act("backup?ns=shop&source=wiki", "").await;
+        assert!(live.expect_state("5m", "Waiting").await.contains("Secret"));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn approved_deletion_is_not_offered_for_undeleting() {
+    with_tasks(delete_all_snapshots(2).await, async |live| {
+        // The page must not depend on how soon the operator acts.
+        live.env.stop_operator().await;
+        let page = "approve?ns=shop&source=repository/nas";
+        let review = live
+            .expect(page, 200, &["An unknown user deleted 4 Snapshots"])
+            .await;
+        let shown = &review.split_once("name=\"shown\" value=\"").unwrap().1[..64];
+        live.act(page, &format!("shown={shown}&confirm=yes")).await;
+
+        let page = live.expect("deletions?ns=shop", 200, &[">Deleting<"]).await;
+        assert!(!page.contains("Undelete") && !page.contains(INTACT), "{page}");
+        let output = live.env.ok("deletions").await;
+        assert!(!output.assert_has("Deleting").text.contains(INTACT), "{output}");
+        // Until a Job has started, a user who regrets the approval can still act.
+        live.env.run("undelete wiki --timeout 1s").await;
+        assert!(
+            live.env
+                .list("snapshots")
+                .iter()
+                .all(|s| s["metadata"]["annotations"][names::UNDELETE].is_string())
+        );
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undeleting_in_all_namespaces_needs_a_confirmation() {
+    with_tasks(delete_all_snapshots(2).await, async |live| {
+        live.expect("deletions", 200, &["name=\"confirm\""]).await;
+        assert_eq!(live.send(Method::POST, "undelete?all=yes", "").await.0, 400);
+        live.act("undelete?all=yes", "confirm=yes").await;
+        live.expect_state("1m", "Succeeded").await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_into_a_recreated_pvc_is_the_last_restore() {
+    let env = TestEnv::protected().await;
+    env.delete("deployments/wiki");
+    env.settle().await;
+    env.delete("persistentvolumeclaims/data");
+    env.settle().await;
+    with_tasks(env, async |live| {
+        live.act(&format!("restore?{}", live.source()), "confirm=yes")
+            .await;
+        live.expect_state("2m", "Succeeded").await;
+        live.expect("history?ns=shop&policy=wiki&pvc=data", 200, &["Last restore"])
+            .await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_and_its_undo_say_what_they_do_beside_the_confirmation() {
+    let env = TestEnv::protected().await;
+    env.set_files("data", &[("v1", 1 << 30), ("thesis.txt", 1 << 20)]);
+    with_tasks(env, async |live| {
+        let rollback = format!("rollback?{}", live.source());
+        live.act(&rollback, "check=yes").await;
+        let page = live.expect_state("1m", "Waiting").await;
+        let form = page.split_once("<form class=\"choice\"").unwrap().1;
+        assert!(
+            form.contains("DELETES 1 file") && form.contains("thesis.txt"),
+            "{page}"
+        );
+
+        live.act(&rollback, "confirm=yes").await;
+        let page = live.expect_state("5m", "Succeeded").await;
+        let link = page
+            .split("href=\"")
+            .find(|link| link.contains("Undo the rollback"))
+            .unwrap();
+        let undo = link.split('#').next().unwrap().replace("&amp;", "&");
+        live.expect(&undo, 200, &["<h2>Undo the rollback of PVC data"])
+            .await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespace_may_have_surrounding_spaces() {
+    with_tasks(TestEnv::protected().await, async |live| {
+        live.expect("?ns=+shop+", 200, &["policy=wiki"]).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn application_that_runs_as_root_gets_a_button_instead_of_a_flag() {
+    let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+    let root = json!({ "securityContext": { "runAsUser": 0, "runAsGroup": 0, "fsGroup": null } });
+    env.put(
+        "deployments/wiki",
+        json!({ "spec": { "template": { "spec": root } } }),
+    );
+    env.settle().await;
+    with_tasks(env, async |live| {
+        live.act("protect?ns=shop&source=data", "").await;
+        let page = live.expect_state("10s", "Failed").await;
+        assert!(
+            page.contains("Protect without root") && !page.contains("add --privileged"),
+            "{page}"
+        );
+
+        live.act("protect?ns=shop&source=data", "privileged=false").await;
+        live.expect_state("5m", "Succeeded").await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn action_whose_api_server_is_lost_has_an_unknown_result() {
+    let env = TestEnv::protected().await;
+    env.set_fault(Op::Backup, Fault::Stall);
+    with_tasks(env, async |live| {
+        live.act("backup?ns=shop&source=wiki", "").await;
+        live.expect_state("10s", "Running").await;
+        live.env.fail_requests("snapshots");
+        let page = live.expect_state("2m", "Unknown").await;
+        assert!(page.contains("may still be running"), "{page}");
+        live.expect("history?ns=shop&policy=wiki", 400, &["That did not work"])
+            .await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_the_storage_refuses_fails_with_the_cause() {
+    let env = TestEnv::protected().await;
+    env.set_fault(
+        Op::Backup,
+        Fault::Fail(FailureClass::CredentialsRefused, "the storage denied access"),
+    );
+    with_tasks(env, async |live| {
+        live.act("backup?ns=shop&source=wiki", "").await;
+        live.env.advance("10m").await;
+        let page = live
+            .expect("activity?ns=shop", 200, &["the storage denied access"])
+            .await;
+        assert!(!page.contains(">Succeeded<"), "{page}");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failing_session_gives_a_message_and_an_expired_one_is_replaced() {
+    let env = TestEnv::protected().await;
+    browsing::simulate_sessions(&env);
+    with_tasks(env, async |live| {
+        let pages = ["files", "download"].map(|page| format!("{page}?{}&path=v1", live.source()));
+        for (fault, message) in [
+            (SessionFault::Refuses, "the storage denied access"),
+            (SessionFault::Hangs, "storage may not be answering"),
+            (SessionFault::Ends, "was lost: try again"),
+        ] {
+            browsing::set_session_fault(Some(fault));
+            for page in &pages {
+                live.expect(page, 400, &[message]).await;
+            }
+        }
+
+        browsing::set_session_fault(None);
+        for name in live.env.names("restores") {
+            live.env.delete(&format!("restores/{name}"));
+        }
+        live.env.settle().await;
+        live.expect(&pages[0], 200, &["v1"]).await;
+    })
+    .await;
+}
