@@ -6,6 +6,7 @@
 use std::fmt::{self, Display};
 
 use crate::deletion::RepositoryKey;
+use crate::text::{is_control, printable};
 
 /// An object that a command can name.
 pub trait Operand {
@@ -129,7 +130,7 @@ impl Command {
 
     /// Ends the line with a shell comment that says what the command does.
     pub fn comment(mut self, text: impl Display) -> Self {
-        self.comment = Some(text.to_string().replace(char::is_control, " "));
+        self.comment = Some(printable(&text.to_string()));
         self
     }
 
@@ -162,7 +163,7 @@ impl From<Command> for String {
 /// Returns `text` as one literal word of a POSIX shell. Control characters other than newlines become spaces, because
 /// a terminal acts on them even inside quotes.
 pub fn quote(text: &str) -> String {
-    let text = text.replace(|c: char| c.is_control() && c != '\n', " ");
+    let text = text.replace(|c: char| is_control(c) && c != '\n', " ");
     if text.chars().all(is_plain) && !text.is_empty() && !text.starts_with('=') {
         text
     } else {

@@ -1,6 +1,6 @@
 //! Recognizes the logs that SQLite keeps beside a database (`docs/design/writer.md#database-logs`).
 //!
-//! A regular file `X-wal` is a log of the regular file `X`. So is `X-journal`, if `X` has SQLite's header.
+//! A regular file `X-wal` or `X-journal` may be a log of the regular file `X`, and [`is_log`] decides.
 
 use crate::EngineError;
 use crate::files::{Entry, Reader};
@@ -11,6 +11,34 @@ use std::path::{Path, PathBuf};
 pub(crate) const WAL_SUFFIX: &str = "-wal";
 pub(crate) const JOURNAL_SUFFIX: &str = "-journal";
 pub(crate) const SQLITE_HEADER: &[u8] = b"SQLite format 3\0";
+/// The starts of a write-ahead log in both byte orders, and of a rollback journal. Encryption leaves them as they are.
+const MAGIC_NUMBERS: [&[u8]; 3] = [
+    b"\x37\x7f\x06\x82",
+    b"\x37\x7f\x06\x83",
+    b"\xd9\xd5\x05\xf9\x20\xa1\x63\xd7",
+];
+
+/// The first bytes of a file, up to the length of [`SQLITE_HEADER`]. `None` if they cannot be read.
+pub(crate) type Start = Option<Vec<u8>>;
+
+/// Whether the file with the name `log` and this `start` is a log. If its contents tell nothing, the suffix `-wal` decides,
+/// or else the start of the `database`. What cannot be read counts as SQLite's.
+///
+/// # Errors
+/// Those of `database`.
+pub(crate) fn is_log(
+    log: &OsStr,
+    start: Start,
+    database: impl FnOnce() -> Result<Start, EngineError>,
+) -> Result<bool, EngineError> {
+    let start = start.unwrap_or_default();
+    // SQLite can end a transaction by zeroing the start of its journal.
+    let is_blank = start.is_empty() || (!is_wal(log) && start.iter().all(|byte| *byte == 0));
+    if !is_blank {
+        return Ok(MAGIC_NUMBERS.iter().any(|magic| start.starts_with(magic)));
+    }
+    Ok(is_wal(log) || database()?.is_none_or(|start| start == SQLITE_HEADER))
+}
 
 /// The path of a file that SQLite keeps beside `database`.
 pub(crate) fn with_suffix(database: &Path, suffix: &str) -> PathBuf {
@@ -27,7 +55,7 @@ pub(crate) fn database_name(log: &OsStr) -> Option<&OsStr> {
         .map(OsStr::from_bytes)
 }
 
-/// Whether `log` is the name or path of a write-ahead log. Unlike for a rollback journal, the name alone decides.
+/// Whether `log` has the name of a write-ahead log.
 pub(crate) fn is_wal(log: &OsStr) -> bool {
     log.as_bytes().ends_with(WAL_SUFFIX.as_bytes())
 }
@@ -41,7 +69,7 @@ pub(crate) fn find_file<'a>(entries: &'a [Entry], name: &OsStr) -> Option<&'a En
 }
 
 /// The pairs of a database and its log for which `is_wanted` holds, among the `entries` of one directory, which are sorted
-/// by name. Reads the start of a database only for a wanted pair with a journal.
+/// by name. Reads the start of a file only for a wanted pair.
 ///
 /// # Errors
 /// If the repository is unreachable.
@@ -54,7 +82,7 @@ pub fn find_pairs<'a>(
     for log in entries.iter().filter(|entry| entry.is_file()) {
         if let Some(database) = database_name(&log.name).and_then(|name| find_file(entries, name))
             && is_wanted(database, log)
-            && (is_wal(&log.name) || has_sqlite_header(reader, database)?)
+            && is_log(&log.name, start_of(reader, log)?, || start_of(reader, database))?
         {
             pairs.push((database, log));
         }
@@ -62,14 +90,13 @@ pub fn find_pairs<'a>(
     Ok(pairs)
 }
 
-/// Whether a `file` in a backup starts with SQLite's header. A file whose start is lost counts as a database.
-pub(crate) fn has_sqlite_header(reader: &dyn Reader, file: &Entry) -> Result<bool, EngineError> {
+/// The start of a `file` in a backup.
+pub(crate) fn start_of(reader: &dyn Reader, file: &Entry) -> Result<Start, EngineError> {
     // The read fails as soon as this buffer is full.
-    let mut header = [0; SQLITE_HEADER.len()];
-    let mut unread = header.as_mut_slice();
+    let mut start = vec![0; file.size.min(SQLITE_HEADER.len() as u64) as usize];
+    let mut unread = start.as_mut_slice();
     match reader.contents(&[file], &mut unread) {
         Err(error) if !unread.is_empty() && error.is_outage() => Err(error),
-        Err(_) if !unread.is_empty() => Ok(true),
-        Ok(()) | Err(_) => Ok(header == SQLITE_HEADER),
+        Ok(()) | Err(_) => Ok(unread.is_empty().then_some(start)),
     }
 }

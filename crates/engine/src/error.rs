@@ -4,9 +4,14 @@
 use crate::Location;
 use crate::backend::auth;
 use crate::diagnosis::{self, Response};
+use crate::files::shown;
 use crate::outage::Outage;
+use holdfast_protocol::text::shorten;
 use std::fmt;
 use std::path::Path;
+
+/// A longer cause would push the advice out of the Job's result.
+const MAX_CAUSE_BYTES: usize = 1_500;
 
 pub(crate) const TARGET_ADVICE: &str = "If the volume is full, expand the PVC, or restore into a larger one with \
     --size (spec.target.pvc.capacity). Otherwise check that the Job's user can write to it";
@@ -91,7 +96,7 @@ impl ErrorClass {
 
 /// A failed engine operation. `Display` may quote the engine, which may quote anything that it has read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{context}: {why}. {advice}")]
+#[error("{context}: {}. {advice}", shorten(.why, MAX_CAUSE_BYTES))]
 pub struct EngineError {
     class: ErrorClass,
     context: Box<str>,
@@ -162,7 +167,7 @@ impl EngineError {
     }
 
     pub(crate) fn target(path: &Path, cause: impl fmt::Display) -> Self {
-        let context = format!("cannot restore to {}", path.display());
+        let context = format!("cannot restore to {}", shown(path));
         Self::new(ErrorClass::TargetUnwritable, context, cause, TARGET_ADVICE)
     }
 
@@ -189,7 +194,7 @@ impl EngineError {
 
     /// The same error, for the entry at the relative `path` of a backup.
     pub(crate) fn reading(&self, path: &Path) -> Self {
-        let context = format!("cannot read /{} from the backup", path.display());
+        let context = format!("cannot read /{} from the backup", shown(path));
         Self {
             outage: self.outage,
             ..Self::new(self.class, context, &self.why, &self.advice)
@@ -201,7 +206,7 @@ impl EngineError {
     pub(crate) fn checking(&self, path: &Path) -> Self {
         Self {
             context: "cannot read the backup's data".into(),
-            why: format!("/{}: {}", path.display(), self.why),
+            why: format!("/{}: {}", shown(path), self.why),
             ..self.clone()
         }
     }

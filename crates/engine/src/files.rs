@@ -1,6 +1,7 @@
 //! Describes the files in a snapshot in the same way for Kopia and Restic.
 
 use crate::{EngineError, ErrorClass, SnapshotInfo};
+use holdfast_protocol::text;
 use jiff::Timestamp;
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,8 @@ pub(crate) const CONTEXT: &str = "cannot read the backup's files";
 pub const MAX_NAME_BYTES: usize = 255;
 /// The longest path that a system call accepts (`PATH_MAX` without the final zero), in bytes.
 pub const MAX_PATH_BYTES: usize = 4095;
+/// The most bytes of a path in a message.
+const MAX_SHOWN_BYTES: usize = 200;
 
 // Bits of a file's mode.
 pub(crate) const PERMISSION_BITS: u32 = 0o7777;
@@ -211,6 +214,60 @@ pub trait Reader: Send {
     /// # Errors
     /// If data is damaged or unreachable, or `to` fails. A part may have been written.
     fn contents(&self, files: &[&Entry], to: &mut dyn Write) -> Result<(), EngineError>;
+}
+
+/// A path for a message: escaped, and without its middle if it is long.
+#[must_use]
+pub fn shown(path: &Path) -> String {
+    text::shorten(
+        &text::escape(path.as_os_str().as_encoded_bytes()),
+        MAX_SHOWN_BYTES,
+    )
+    .into_owned()
+}
+
+/// The entry that a user means by the name `typed`: the one with exactly that name, or else the only one that is shown
+/// like it.
+#[must_use]
+pub fn find_name<'a>(entries: &'a [Entry], typed: &OsStr) -> Option<&'a Entry> {
+    entries.iter().find(|entry| entry.name == typed).or_else(|| {
+        let typed = typed.to_str().filter(|typed| !text::is_plain(typed.as_bytes()))?;
+        let mut alike = entries
+            .iter()
+            .filter(|entry| text::is_shown_as(entry.name.as_encoded_bytes(), typed));
+        let first = alike.next()?;
+        alike.next().is_none().then_some(first)
+    })
+}
+
+/// Applies [`find_name`] to each name of a relative path. A path that is missing or lost stays as it was typed.
+///
+/// # Errors
+/// If the repository is unreachable.
+pub fn real_path(reader: &dyn Reader, snapshot: &SnapshotInfo, typed: &Path) -> Result<PathBuf, EngineError> {
+    if text::is_plain(typed.as_os_str().as_encoded_bytes()) {
+        return Ok(typed.to_owned());
+    }
+
+    let (mut path, mut entry) = (PathBuf::new(), reader.root(snapshot));
+    for name in typed {
+        let mut found = None;
+        if entry.is_directory()
+            && let Err(error) = reader.directories(&[&entry], &mut |_, entries| {
+                found = find_name(&entries, name).cloned();
+                Ok(())
+            })
+            && error.is_outage()
+        {
+            return Err(error);
+        }
+        let Some(child) = found else {
+            return Ok(typed.to_owned());
+        };
+        path.push(&child.name);
+        entry = child;
+    }
+    Ok(path)
 }
 
 /// Calls `visit` for each entry in a snapshot's root, and in the directories for which it returns true.

@@ -1,6 +1,7 @@
 //! The files and directories of a snapshot that a restore or a check is limited to.
 
-use crate::{EngineError, ErrorClass};
+use crate::files::{Reader, real_path, shown};
+use crate::{EngineError, ErrorClass, SnapshotInfo, outage};
 use std::path::{Component, Path, PathBuf};
 
 /// Normalized relative paths.
@@ -10,7 +11,7 @@ pub(crate) fn rejected(path: &Path, why: &str, remedy: &str) -> EngineError {
     EngineError::explained(
         ErrorClass::Failed,
         "cannot restore spec.selection.paths",
-        format!("{path:?} {why}"),
+        format!("\"{}\" {why}", shown(path)),
         remedy,
     )
 }
@@ -34,6 +35,15 @@ impl Selection {
         }
 
         Ok(Self(parsed))
+    }
+
+    /// Replaces each path with the one that its user means in `snapshot`.
+    pub(crate) fn resolve(self, reader: &dyn Reader, snapshot: &SnapshotInfo) -> Result<Self, EngineError> {
+        let paths = self
+            .0
+            .iter()
+            .map(|path| outage::retry(|| real_path(reader, snapshot, path)));
+        paths.collect::<Result<_, _>>().map(Self)
     }
 
     /// Whether `path` is selected or is a parent of a selected path.

@@ -104,22 +104,23 @@ fn count_owners(
     snapshot: &SnapshotInfo,
     selection: &[PathBuf],
 ) -> Result<Owners, EngineError> {
+    let reader = repository.reader()?;
+    let selection = selection
+        .iter()
+        .map(|path| files::real_path(&*reader, snapshot, path));
+    let selection = selection.collect::<Result<Vec<_>, _>>()?;
+
     let mut owners = Owners::default();
-    files::walk(
-        &*repository.reader()?,
-        snapshot,
-        &mut |path, Entry { info, .. }| {
-            // A system directory counts only if the selection names a path in it.
-            let is_selected = selection.iter().any(|selected| {
-                path.starts_with(selected)
-                    && (is_in_system_directory(selected) || !is_in_system_directory(path))
-            });
-            if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
-                owners.add(info.access.uid, info.access.gid, info.kind == FileKind::Directory);
-            }
-            is_selected || selection.iter().any(|selected| selected.starts_with(path))
-        },
-    )?;
+    files::walk(&*reader, snapshot, &mut |path, Entry { info, .. }| {
+        // A system directory counts only if the selection names a path in it.
+        let is_selected = selection.iter().any(|selected| {
+            path.starts_with(selected) && (is_in_system_directory(selected) || !is_in_system_directory(path))
+        });
+        if is_selected && matches!(info.kind, FileKind::File(_) | FileKind::Directory) {
+            owners.add(info.access.uid, info.access.gid, info.kind == FileKind::Directory);
+        }
+        is_selected || selection.iter().any(|selected| selected.starts_with(path))
+    })?;
     Ok(owners)
 }
 

@@ -1,20 +1,55 @@
 //! Searches and compares the directory trees of snapshots, one level at a time, so that the engine can read many
 //! directories at once. Symlinks are never followed.
 
-use holdfast_engine::files::{Entry, Reader};
+use holdfast_engine::database_logs::find_pairs;
+use holdfast_engine::files::{Entry, Reader, find_name};
 use holdfast_engine::{EngineError, ErrorClass, SnapshotInfo};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::{Component, Path, PathBuf};
 
+/// An entry of a snapshot.
+#[derive(Debug, Clone)]
+pub(crate) struct Node {
+    /// Relative to the snapshot's root.
+    pub(crate) path: PathBuf,
+    pub(crate) entry: Entry,
+    /// The non-empty log of a database.
+    pub(crate) log: Option<Box<Entry>>,
+}
+
 /// A path's entry in one snapshot, if it exists.
-pub(crate) type Found = Result<Option<Entry>, EngineError>;
+pub(crate) type Found = Result<Option<Node>, EngineError>;
 
 /// A path's entries in an older and in a newer snapshot.
 #[derive(Default)]
 pub(crate) struct Pair {
-    pub(crate) older: Option<Entry>,
-    pub(crate) newer: Option<Entry>,
+    pub(crate) older: Option<Node>,
+    pub(crate) newer: Option<Node>,
+}
+
+/// The wanted ones of a directory's `entries`, each with its log.
+pub(crate) fn nodes<'a>(
+    reader: &dyn Reader,
+    directory: &'a Path,
+    entries: &'a [Entry],
+    is_wanted: impl Fn(&Entry) -> bool + 'a,
+) -> Result<impl Iterator<Item = Node> + 'a, EngineError> {
+    let pairs = find_pairs(reader, entries, |database, log| {
+        log.size > 0 && is_wanted(database)
+    })?;
+    let logs: BTreeMap<_, _> = pairs
+        .into_iter()
+        .map(|(database, log)| (&database.name, log))
+        .collect();
+    Ok(entries
+        .iter()
+        .filter(move |entry| is_wanted(entry))
+        .map(move |entry| Node {
+            path: directory.join(&entry.name),
+            entry: entry.clone(),
+            log: logs.get(&entry.name).map(|log| Box::new((*log).clone())),
+        }))
 }
 
 impl Pair {
@@ -32,15 +67,20 @@ pub(crate) fn relative(path: &str) -> PathBuf {
         .collect()
 }
 
-/// Finds `path` in each snapshot. A directory that several snapshots share is read once.
+/// Finds the entry that a user means by `path` in each snapshot. A directory that several snapshots share is read once.
 pub(crate) fn look_up(reader: &dyn Reader, snapshots: &[&SnapshotInfo], path: &Path) -> Vec<Found> {
+    let root = |snapshot: &&SnapshotInfo| Node {
+        path: PathBuf::new(),
+        entry: reader.root(snapshot),
+        log: None,
+    };
     let mut found: Vec<Found> = snapshots
         .iter()
-        .map(|snapshot| Ok(Some(reader.root(snapshot))))
+        .map(|snapshot| Ok(Some(root(snapshot))))
         .collect();
 
     for name in path {
-        let mut parents: Vec<&Entry> = found.iter().flatten().flatten().collect();
+        let mut parents: Vec<&Entry> = found.iter().flatten().flatten().map(|node| &node.entry).collect();
         parents.retain(|entry| entry.is_directory());
         parents.sort_by(|a, b| a.object.cmp(&b.object));
         parents.dedup_by(|a, b| a.object == b.object);
@@ -48,25 +88,29 @@ pub(crate) fn look_up(reader: &dyn Reader, snapshots: &[&SnapshotInfo], path: &P
         let children = children(reader, &parents, name);
         for slot in &mut found {
             if let Ok(Some(parent)) = slot {
-                let child = if parent.is_directory() {
-                    children.get(&parent.object)
-                } else {
-                    None
+                let mut child = match children.get(&parent.entry.object) {
+                    Some(child) if parent.entry.is_directory() => child.clone(),
+                    Some(_) | None => Ok(None),
                 };
-                *slot = child.cloned().unwrap_or(Ok(None));
+                if let Ok(Some(child)) = &mut child {
+                    child.path = parent.path.join(&child.path);
+                }
+                *slot = child;
             }
         }
     }
     found
 }
 
-/// The entry `name` of each directory, by the directory's object. A damaged directory does not hide the others.
+/// The entry `name` of each directory, by the directory's object, with only its name as its path. A damaged directory does
+/// not hide the others.
 fn children(reader: &dyn Reader, mut parents: &[&Entry], name: &OsStr) -> BTreeMap<OsString, Found> {
     let mut found: BTreeMap<OsString, Found> = BTreeMap::new();
     while !parents.is_empty() {
         let mut done = 0;
         let read = reader.directories(parents, &mut |index, entries| {
-            let child = entries.into_iter().find(|entry| entry.name == name);
+            let real = find_name(&entries, name).map(|entry| &entry.name);
+            let child = nodes(reader, Path::new(""), &entries, |entry| Some(&entry.name) == real)?.next();
             found.insert(parents[index].object.clone(), Ok(child));
             done = index + 1;
             Ok(())
@@ -99,56 +143,64 @@ pub(crate) fn newest_with<'a>(
         .max_by_key(|snapshot| snapshot.start)
 }
 
-/// Visits `entry`, which is at `start`, and then the entries of each directory for which `visit` returns true.
+/// Visits `top`, and then the entries of each directory for which `visit` returns true.
 pub(crate) fn walk(
     reader: &dyn Reader,
-    start: &Path,
-    entry: Entry,
-    mut visit: impl FnMut(&Path, &Entry) -> Result<bool, EngineError>,
+    top: Node,
+    mut visit: impl FnMut(&Node) -> Result<bool, EngineError>,
 ) -> Result<(), EngineError> {
     let top = Pair {
         older: None,
-        newer: Some(entry),
+        newer: Some(top),
     };
-
-    walk_pairs(reader, start, top, |path, pair| match &pair.newer {
-        Some(entry) => visit(path, entry),
-        None => Ok(false),
+    walk_pairs(reader, top, |pair| {
+        pair.newer.as_ref().map_or(Ok(false), &mut visit)
     })
 }
 
 /// Like [`walk`], for two snapshots side by side.
 pub(crate) fn walk_pairs(
     reader: &dyn Reader,
-    start: &Path,
     top: Pair,
-    mut visit: impl FnMut(&Path, &Pair) -> Result<bool, EngineError>,
+    mut visit: impl FnMut(&Pair) -> Result<bool, EngineError>,
 ) -> Result<(), EngineError> {
     let mut next = Vec::new();
-    if visit(start, &top)? {
-        enqueue(&mut next, start, top);
+    if visit(&top)? {
+        enqueue(&mut next, top);
     }
 
     while !next.is_empty() {
         let level = std::mem::take(&mut next);
-        let directories: Vec<_> = level.iter().map(|directory| &directory.entry).collect();
+        let directories: Vec<_> = level.iter().map(|directory| &directory.node.entry).collect();
         let mut children: BTreeMap<OsString, Pair> = BTreeMap::new();
 
         reader.directories(&directories, &mut |index, entries| {
             let directory = &level[index];
-            for entry in entries {
-                let pair = children.entry(entry.name.clone()).or_default();
+            for node in nodes(reader, &directory.node.path, &entries, |_| true)? {
+                let mut pair = children.remove(&node.entry.name).unwrap_or_default();
+                if !directory.is_last_side {
+                    children.insert(
+                        node.entry.name.clone(),
+                        Pair {
+                            older: Some(node),
+                            newer: None,
+                        },
+                    );
+                    continue;
+                }
                 match directory.side {
-                    Side::Older => pair.older = Some(entry),
-                    Side::Newer => pair.newer = Some(entry),
+                    Side::Older => pair.older = Some(node),
+                    Side::Newer => pair.newer = Some(node),
+                }
+                if visit(&pair)? {
+                    enqueue(&mut next, pair);
                 }
             }
 
             if directory.is_last_side {
-                for (name, pair) in std::mem::take(&mut children) {
-                    let path = directory.path.join(name);
-                    if visit(&path, &pair)? {
-                        enqueue(&mut next, &path, pair);
+                for removed in std::mem::take(&mut children).into_values() {
+                    if visit(&removed)? {
+                        enqueue(&mut next, removed);
                     }
                 }
             }
@@ -165,34 +217,25 @@ enum Side {
 
 /// A directory that a walk has yet to read.
 struct PendingDirectory {
-    path: PathBuf,
-    entry: Entry,
+    node: Node,
     side: Side,
     /// False if the other snapshot's directory at the same path is read next.
     is_last_side: bool,
 }
 
 /// Adds the sides of `pair` that are directories to `queue`.
-fn enqueue(queue: &mut Vec<PendingDirectory>, path: &Path, pair: Pair) {
-    let older = pair.older.filter(Entry::is_directory);
-    let newer = pair.newer.filter(Entry::is_directory);
-
-    if let Some(entry) = older {
-        queue.push(PendingDirectory {
-            path: path.to_owned(),
-            entry,
-            side: Side::Older,
-            is_last_side: newer.is_none(),
-        });
-    }
-    if let Some(entry) = newer {
-        queue.push(PendingDirectory {
-            path: path.to_owned(),
-            entry,
-            side: Side::Newer,
-            is_last_side: true,
-        });
-    }
+fn enqueue(queue: &mut Vec<PendingDirectory>, pair: Pair) {
+    let [older, newer] = [pair.older, pair.newer].map(|node| node.filter(|node| node.entry.is_directory()));
+    queue.extend(older.map(|node| PendingDirectory {
+        node,
+        side: Side::Older,
+        is_last_side: newer.is_none(),
+    }));
+    queue.extend(newer.map(|node| PendingDirectory {
+        node,
+        side: Side::Newer,
+        is_last_side: true,
+    }));
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! or `Error`. The first request on a connection is [`Request::Open`].
 
 use crate::ids::SnapshotId;
+use crate::text::escape;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,7 @@ pub struct Session {
 }
 
 /// A question to a session. `backup`, `from` and `to` are snapshot IDs, and paths are relative to the volume's root.
+/// If a directory lacks a name of a path, the only entry that is shown like it takes its place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs)]
@@ -54,10 +56,14 @@ pub enum Request {
     Read { backup: SnapshotId, path: String },
     /// The server replies with a `Version` for each backup that has `path`, oldest first, and an `Unreadable` for each that may.
     Find { path: String },
-    /// The server replies with a `Version` for each matching entry of each backup, in any order. The pattern is a glob,
-    /// which matches in every directory if it has no slash.
-    Search { pattern: String },
-    /// The server replies with a `Change` for each entry at or below `path` whose type, contents, owner or mode differs.
+    /// The server replies with a `Version` for each matching entry of each backup, in any order. The fields are those of
+    /// [`crate::pattern::Pattern::new`].
+    Search {
+        pattern: String,
+        #[serde(default)]
+        partial: bool,
+    },
+    /// The server replies with a `Change` for each entry at or below `path` whose type, contents, log, owner or mode differs.
     Diff {
         from: SnapshotId,
         to: SnapshotId,
@@ -161,10 +167,12 @@ pub struct File {
     pub kind: Kind,
     /// Bytes of a file's contents or of a link's target; otherwise 0.
     pub size: u64,
-    /// The target of a link, in the reply to [`Request::List`]. Bytes that are not UTF-8 are replaced.
+    /// The target of a link, in a listing and for a link that has changed. Bytes that are not UTF-8 are replaced.
     pub target: Option<String>,
-    /// The path of a non-empty log of this database, in the reply to [`Request::List`] of the file or its directory.
+    /// The path of a non-empty log of this database.
     pub log: Option<String>,
+    /// That log.
+    pub log_file: Option<Box<File>>,
     /// POSIX permission bits.
     pub mode: u32,
     /// Owner.
@@ -175,6 +183,71 @@ pub struct File {
     pub modified: Option<Timestamp>,
     /// Entries of one repository with the same fingerprint have the same contents.
     pub fingerprint: String,
+}
+
+impl File {
+    /// The exact path.
+    #[must_use]
+    pub fn bytes(&self) -> &[u8] {
+        self.raw_path.as_deref().unwrap_or(self.path.as_bytes())
+    }
+
+    /// The path for a table or a message.
+    #[must_use]
+    pub fn shown(&self) -> String {
+        escape(self.bytes())
+    }
+
+    /// The path for a request. It has each exact name that is UTF-8, because another entry could have the shown one.
+    #[must_use]
+    pub fn argument(&self) -> String {
+        let names = self.bytes().split(|byte| *byte == b'/');
+        let names = names.map(|name| str::from_utf8(name).map_or_else(|_| escape(name), str::to_owned));
+        names.collect::<Vec<_>>().join("/")
+    }
+
+    /// Whether a restore of either gives the same type, owner, mode, contents and log. `same_contents` compares two files,
+    /// and is usually [`Self::has_same_fingerprint`].
+    #[must_use]
+    pub fn is_same_version(&self, other: &Self, same_contents: fn(&Self, &Self) -> bool) -> bool {
+        let has_same_log = match (&self.log_file, &other.log_file) {
+            (Some(a), Some(b)) => same_contents(a, b),
+            (a, b) => a.is_none() && b.is_none(),
+        };
+        let metadata = |file: &Self| (file.kind, file.mode, file.uid, file.gid);
+        metadata(self) == metadata(other) && same_contents(self, other) && has_same_log
+    }
+
+    /// Whether two entries of one repository have the same contents.
+    #[must_use]
+    pub fn has_same_fingerprint(&self, other: &Self) -> bool {
+        self.fingerprint == other.fingerprint
+    }
+}
+
+impl Change {
+    /// The change between two entries at one path, if any. A change inside a directory is not one of the directory itself.
+    #[must_use]
+    pub fn between(
+        before: Option<File>,
+        after: Option<File>,
+        same_contents: fn(&File, &File) -> bool,
+    ) -> Option<Self> {
+        let is_unchanged = before
+            .as_ref()
+            .zip(after.as_ref())
+            .is_some_and(|(a, b)| match a.kind {
+                Kind::Directory => a.is_same_version(b, |_, _| true),
+                Kind::File | Kind::Symlink | Kind::Special => a.is_same_version(b, same_contents),
+            });
+        (!is_unchanged).then_some(Self { before, after })
+    }
+
+    /// The entry in the newer backup or, if it was removed, in the older one.
+    #[must_use]
+    pub fn file(&self) -> Option<&File> {
+        self.after.as_ref().or(self.before.as_ref())
+    }
 }
 
 /// One path in two backups. At least one side is set.

@@ -17,6 +17,7 @@ pub mod lenient;
 pub mod metadata;
 pub mod outcome;
 pub mod password;
+pub mod pattern;
 pub mod progress;
 pub mod replication;
 pub mod restore;

@@ -311,7 +311,7 @@ impl BackupMetadata {
 
 /// Replaces control characters, and keeps the end of a long path, because that names the file.
 fn printable_path(path: &str) -> String {
-    let mut path = path.replace(char::is_control, "?");
+    let mut path = path.replace(crate::text::is_control, "?");
     if path.len() > PATH_LIMIT {
         let start = path.ceil_char_boundary(path.len() - PATH_LIMIT + '…'.len_utf8());
         path.replace_range(..start, "…");

@@ -5,6 +5,7 @@
 use crate::ids::{RepositoryId, SnapshotId};
 use crate::restore::RestoreResult;
 use crate::result_codes::{self, ResultCode};
+use crate::text::printable;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -371,8 +372,9 @@ impl Outcome {
             taken.resolved = serde_json::from_str(resolved).ok();
         }
         if let Some(failure) = &mut self.error {
-            failure.message = message.to_owned();
-            failure.details = (!details.is_empty()).then(|| details.to_owned());
+            // They reach conditions and Events, where a line break would forge another.
+            failure.message = printable(message);
+            failure.details = (!details.is_empty()).then(|| printable(details));
             failure.log = parts.rev().map(str::to_owned).collect();
         }
     }

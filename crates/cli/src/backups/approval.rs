@@ -2,18 +2,20 @@
 //!
 //! The annotation's value is the time of the newest hold in the [`Review`], so later deletions are not approved.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, ensure};
 use holdfast_api::approval::{Approval, time_value};
 use holdfast_api::bin::Cause;
 use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, names};
 use holdfast_cache::views::RepositoryView;
-use holdfast_core::deletion::RepositoryKey;
+use holdfast_core::deletion::{RepositoryKey, ack};
 use jiff::Timestamp;
 use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use kube::Api;
 
 use crate::backups::deletions::{Deletion, Listing, State};
-use crate::client::connect::{Connection, RequestInfo};
+use crate::client::connect::{Connection, RequestInfo, list};
 use crate::client::failure::is_forbidden;
 use crate::client::kinds::Kind;
 use crate::client::patch::{MergePatch, RequestMode};
@@ -72,6 +74,51 @@ fn is_approved_by(deletion: &Deletion, time: Timestamp) -> bool {
     let is_in_time = deletion.deleted_at.is_none_or(|deleted_at| deleted_at <= time);
 
     deletion.state.is_held() || (deletion.state == State::Pending && is_external && is_in_time)
+}
+
+/// The time up to which each repository's deletions are approved. A Snapshot shows an approval only once its turn has come.
+pub struct Approvals(BTreeMap<RepositoryKey, Timestamp>);
+
+impl Approvals {
+    pub fn new(namespaced: Vec<Repository>, shared: Vec<ClusterRepository>) -> Self {
+        let views = namespaced.into_iter().map(RepositoryView::namespaced);
+        let views = views.chain(shared.into_iter().map(RepositoryView::cluster));
+        let times = views.filter_map(|view| {
+            let (value, status) = (view.annotation(names::ALLOW_MASS_DELETION)?, view.protection());
+            let time = match status.acknowledgement {
+                _ if status.invalid_acknowledgement.as_deref() == Some(value) => return None,
+                Some(record) if record.value == value => record.max_deletion_timestamp,
+                Some(_) | None => ack::parse(value)?,
+            };
+            Some((view.key.clone(), time))
+        });
+        Self(times.collect())
+    }
+
+    /// Reads the repositories that the user may list.
+    pub async fn read(connection: &Connection, namespace: Option<&str>) -> Self {
+        let shared = list(&Api::all(connection.client.clone())).await;
+        Self::new(
+            objects::list(connection, namespace, None)
+                .await
+                .unwrap_or_default(),
+            shared.unwrap_or_default(),
+        )
+    }
+
+    /// Shows the approved ones among the held Snapshots as being deleted.
+    pub fn apply(&self, mut deletions: Vec<Deletion>) -> Vec<Deletion> {
+        for deletion in deletions
+            .iter_mut()
+            .filter(|deletion| deletion.state == State::Held)
+        {
+            let until = deletion.repository.as_ref().and_then(|key| self.0.get(key));
+            if until.is_some_and(|until| deletion.deleted_at <= Some(*until)) {
+                deletion.state = State::Deleting;
+            }
+        }
+        deletions
+    }
 }
 
 /// Gets `repository/NAME` or `clusterrepository/NAME`, if it exists.

@@ -1,10 +1,15 @@
 //! Shortens text, and makes text that a tenant controls safe for a terminal or a shell.
 
-pub use holdfast_protocol::text::some_of;
+pub use holdfast_protocol::text::{escape, is_control, printable, some_of};
 
-/// Replaces control characters, so that a tenant's file names and messages cannot control the terminal.
-pub fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+/// A path that is exact or that a user has typed, in a form that selects the same file. It is escaped only if it has a
+/// control character, because it may be escaped already.
+pub fn typable(path: &str) -> String {
+    if path.contains(is_control) {
+        escape(path)
+    } else {
+        path.to_owned()
+    }
 }
 
 /// Returns `text` if a shell reads it as one literal word and kubectl does not read it as a flag.

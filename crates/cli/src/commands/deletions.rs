@@ -10,6 +10,7 @@ use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
 use serde_json::json;
 
+use crate::backups::approval::Approvals;
 use crate::backups::deletions::{Deletion, Listing, State, summarize_holds, who_deleted};
 use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
@@ -39,7 +40,9 @@ pub struct Args {
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
     let mut listing = Listing::read(connection, namespace).await?;
-    let mut all = listing.deletions();
+    let mut all = Approvals::read(connection, namespace)
+        .await
+        .apply(listing.deletions());
     if let Some(policy) = &args.policy {
         let recorded = all.iter().filter_map(|deletion| deletion.policy.as_deref());
         let wanted = BackupFilter::new(connection, policy, recorded).await?;

@@ -4,6 +4,7 @@ use anyhow::Result;
 use holdfast_core::command::Command;
 use jiff::Timestamp;
 
+use crate::backups::approval::Approvals;
 use crate::backups::deletions::{Listing, summarize_holds};
 use crate::backups::quota::Limit;
 use crate::backups::running::Running;
@@ -54,7 +55,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         .pvcs(&report.pvcs)
         .unwrap_or_else(|| format!("No PVC is protected {}.\n", args.scope.describe_empty(connection)));
     let (snapshots, entries) = (inventory.typed(), inventory.typed());
-    let deletions = Listing { snapshots, entries }.deletions();
+    let approvals = Approvals::new(inventory.typed(), inventory.typed());
+    let deletions = approvals.apply(Listing { snapshots, entries }.deletions());
     let sections = [
         summarize_holds("Holdfast", &deletions).map(|text| style.strong(&text) + "\n"),
         layout.repositories(&report.repositories),

@@ -28,6 +28,7 @@ use crate::commands::{backup, protect, quota, restore, rollback, undelete};
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check;
 use crate::terminal::style::Style;
+use crate::terminal::submit::OutOfSight;
 use crate::workloads::pods::pods_using;
 use crate::workloads::volumes::ReleasedVolumes;
 
@@ -47,6 +48,8 @@ pub struct Action {
     /// The policy and the PVC of the page that the user returns to.
     policy: Option<String>,
     pvc: Option<String>,
+    /// Whether a rollback undoes an earlier one.
+    is_undo: bool,
     started: Timestamp,
     task: Task<String>,
 }
@@ -104,8 +107,12 @@ async fn command_line(connection: &Connection, params: &Params) -> Result<Vec<St
     }
 
     match params.page.as_str() {
+        "undelete" if is_for_all && params.namespace()?.is_none() => params.confirmed()?,
         "backup" | "undelete" => {}
-        "protect" => words.extend(params.get("policy").map(|policy| format!("--name={policy}"))),
+        "protect" => {
+            words.extend(params.get("policy").map(|policy| format!("--name={policy}")));
+            words.extend(params.get("privileged").map(|_| "--privileged=false".to_owned()));
+        }
         // Without --yes, the command ends at its confirmation, which the Activity page then shows.
         "rollback" if params.get("check").is_some() => {}
         "rollback" => {
@@ -171,6 +178,7 @@ pub async fn launch(
             namespace,
             policy: params.get("policy").map(str::to_owned),
             pvc: params.get("pvc").map(str::to_owned),
+            is_undo: params.get("undo").is_some(),
             started: clock::now(),
             task: task.clone(),
         });
@@ -223,12 +231,26 @@ fn action_row(action: &Action) -> Value {
     let transcript = action.task.transcript();
     let result = action.task.result();
     let (state, output) = match (result, &action.namespace) {
+        (None, _) if transcript.needs_quota || transcript.obstacle.is_some() => {
+            ("Waiting", transcript.obstacle.clone().unwrap_or_default())
+        }
         (None, _) => ("Running", String::new()),
         (Some(_), _) if transcript.needs_confirmation => ("Waiting", String::new()),
         (Some(Ok(output)), _) => ("Succeeded", output),
-        (Some(Err(error)), None) => ("Failed", error.to_string()),
-        (Some(Err(error)), Some(namespace)) => {
-            ("Failed", failure::with_namespace(&error.to_string(), namespace))
+        (Some(Err(error)), namespace) => {
+            let state = if error.0.is::<OutOfSight>() {
+                "Unknown"
+            } else {
+                "Failed"
+            };
+            let text = error.to_string();
+            (
+                state,
+                namespace
+                    .as_ref()
+                    .map(|name| failure::with_namespace(&text, name))
+                    .unwrap_or(text),
+            )
         }
     };
 
@@ -236,7 +258,10 @@ fn action_row(action: &Action) -> Value {
         "policy": action.policy,
         "pvc": action.pvc,
         "undo": transcript.undo_snapshot,
+        "is_undo": action.is_undo,
         "confirmation": transcript.needs_confirmation,
+        "review": transcript.review,
+        "may_avoid_root": transcript.may_avoid_root,
         "needs_quota": transcript.needs_quota,
         "warnings": transcript.warnings,
         "words": action.words,
@@ -260,6 +285,7 @@ fn progress_digest(console: &Console) -> String {
             (
                 transcript.lines,
                 transcript.progress,
+                transcript.obstacle,
                 action.task.result().is_some(),
             )
         })

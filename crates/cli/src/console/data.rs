@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::Console;
 use super::http::Params;
+use crate::backups::approval::Approvals;
 use crate::backups::candidates::explain;
 use crate::backups::deletions::{Deletion, Listing};
 use crate::backups::history::Records;
@@ -40,6 +41,7 @@ pub struct Data {
     pub status: Report,
     /// The Snapshots are sorted newest first.
     pub listing: Listing,
+    approvals: Approvals,
     pub unmanaged: Vec<Group>,
     pub policies: Vec<SnapshotPolicy>,
     pub live: LiveObjects,
@@ -117,6 +119,7 @@ impl Data {
             unmanaged: unmanaged::groups(&listing.snapshots, &inventory.objects),
             status: Report::new(inventory, clock::now()),
             listing,
+            approvals: Approvals::new(inventory.typed(), inventory.typed()),
             policies: inventory.typed(),
             live: inventory.live_objects(),
             schedules: inventory.typed(),
@@ -183,6 +186,10 @@ pub struct Readable {
 }
 
 impl Data {
+    pub fn deletions(&self) -> Vec<Deletion> {
+        self.approvals.apply(self.listing.deletions())
+    }
+
     /// The data must be of one namespace.
     pub fn records(&self) -> Records<'_> {
         Records {

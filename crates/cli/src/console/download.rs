@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::io;
 use std::task::Poll;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use axum::body::Body;
 use axum::http::header;
 use axum::response::IntoResponse as _;
@@ -20,17 +20,24 @@ use crate::terminal::output::note;
 
 /// Sends the regular file that the request names.
 pub async fn respond(console: &Console, params: &Params) -> Result<Reply> {
-    let mut opened = files::open(console, params).await?;
-    let found = opened
-        .client
-        .list(&opened.backup, &format!("/{}", params.path()), Depth::Children)
-        .await?;
-    ensure!(
-        matches!(&found[..], [file] if file.kind == Kind::File && file.path.trim_matches('/') == params.path()),
-        "only regular files can be downloaded here: a directory's page shows the command that downloads it"
-    );
+    let (opened, found) = files::within_limit(async {
+        let mut opened = files::open(console, params).await?;
+        let path = format!("/{}", params.path());
+        let found = opened.client.list(&opened.backup, &path, Depth::Children).await?;
+        Ok((opened, found))
+    })
+    .await?;
 
-    Ok(stream(opened.client, opened.backup, params.path()))
+    // The listing of a directory has longer paths.
+    let depth = |path: &str| path.split('/').filter(|name| !name.is_empty()).count();
+    match &found[..] {
+        [file] if file.kind == Kind::File && depth(&file.path) == depth(params.path()) => {
+            Ok(stream(opened.client, opened.backup, &file.argument()))
+        }
+        _ => bail!(
+            "only regular files can be downloaded here: a directory's page shows the command that downloads it"
+        ),
+    }
 }
 
 /// Holds the data that the browser has not taken yet.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_protocol::browse::{Backup, Change, File, Kind};
+use holdfast_protocol::pattern::Pattern;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use similar::TextDiff;
@@ -15,11 +16,12 @@ use super::data::Readable;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
 use super::task::Task;
-use crate::backups::browse::protocol::{Client, Depth, Sink, Versions, path_of};
+use crate::backups::browse::protocol::{Client, Depth, Sink, Versions};
 use crate::backups::browse::session::Sessions;
 use crate::backups::selection::{SelectedBackup, Selection};
 use crate::client::connect::Connection;
-use crate::commands::browse::render::{change_row, kind};
+use crate::client::text::escape;
+use crate::commands::browse::render::{change_row, kind, permissions};
 use crate::commands::browse::{Counterpart, search_history};
 use crate::terminal::transcript;
 
@@ -27,7 +29,7 @@ use crate::terminal::transcript;
 const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 /// How long a page is kept if no request fetches it. A later visit must not show outdated files.
 const UNFETCHED_LIFETIME: Duration = Duration::from_secs(15);
-/// How long a session may take to start.
+/// How long a session may take to start and to answer.
 const START_LIMIT: Duration = Duration::from_secs(600);
 /// Maximum bytes of a file that is shown as text.
 const PREVIEW_LIMIT: u64 = 64 << 10;
@@ -57,10 +59,21 @@ pub async fn load(console: &Rc<Console>, params: &Params) -> Result<Page> {
 /// Builds a page in the background. `key` is the task's entry in [`Console::loading`].
 fn start_loading(console: Rc<Console>, params: Params, key: String) -> Task<Page> {
     Task::start(async move {
-        let page = build(&console, &params).await;
+        let page = within_limit(build(&console, &params)).await;
         tokio::task::spawn_local(discard_if_unfetched(console, key));
         page
     })
+}
+
+/// Ends `work` with a session that never starts or answers.
+pub async fn within_limit<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(START_LIMIT, Box::pin(work)).await.map_err(|_| {
+        anyhow!(
+            "cannot read the backup within {} minutes: its pod may not have started, or the storage may not be answering. \
+             The Volumes page shows the state of the repository",
+            START_LIMIT.as_secs() / 60
+        )
+    })?
 }
 
 async fn discard_if_unfetched(console: Rc<Console>, key: String) {
@@ -89,9 +102,7 @@ pub async fn open(console: &Console, params: &Params) -> Result<Opened> {
 
     let report = transcript::record;
     let sessions = Sessions::new(&connection, &report)?;
-    let (client, backup) = tokio::time::timeout(START_LIMIT, Box::pin(sessions.open(&source)))
-        .await
-        .map_err(|_| anyhow!("timed out waiting for the session's pod"))??;
+    let (client, backup) = Box::pin(sessions.open(&source)).await?;
     let backup = backup.with_context(|| format!("cannot find {} in the repository", source.description))?;
 
     let policy = source
@@ -123,11 +134,8 @@ async fn build(console: &Console, params: &Params) -> Result<Page> {
     let connection = console.within(params.namespace()?);
     heading["loss"] = json!(console.data(params).await?.loss_before(params.object("source")?));
 
-    let pattern = params
-        .get("q")
-        .filter(|text| params.page == "find" || text.contains(['*', '?']));
-    if let Some(pattern) = pattern {
-        let versions = search_history(&connection, &mut client, &source, None, pattern).await?;
+    if let Some(text) = params.get("q").filter(|_| params.page == "find") {
+        let versions = search_history(&connection, &mut client, &source, None, text, true).await?;
         let known = console.data(params).await?.backups();
         return Ok(matches(heading, &versions, &known, params));
     }
@@ -153,13 +161,7 @@ async fn read_file(
     params: &Params,
 ) -> Result<Page> {
     let path = format!("/{}", params.path());
-    let mut versions = client.find(&path).await?;
-    // Only a listing names the log of a database.
-    for (version, file) in &mut versions.found {
-        if version == backup && file.kind == Kind::File {
-            file.log = client.log(backup, &path).await?;
-        }
-    }
+    let versions = client.find(&path).await?;
     let current = versions.found.iter().find(|(version, _)| version == backup);
     let contents = preview(client, current, &path).await?;
 
@@ -223,17 +225,17 @@ async fn compare(
     Ok(diff(heading, &changes, [&from, &to], other, nearest, params))
 }
 
-/// Lists a directory of `backup`, or the entries below it whose names contain the field `q`.
+/// Lists a directory of `backup`, or the entries below it that match the field `q`.
 async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Params) -> Result<Page> {
     let path = format!("/{}", params.path());
-    let search = params.get("q").map(str::to_lowercase);
+    let search = params.get("q").map(|text| Pattern::new(text, true));
 
     let mut match_count = 0_usize;
     let keep = |file: &File| {
-        let Some(search) = search.as_deref() else {
+        let Some(search) = &search else {
             return true;
         };
-        let is_match = name_contains(file, search);
+        let is_match = search.matches(file.bytes());
         match_count += usize::from(is_match);
         is_match && match_count <= SEARCH_LIMIT
     };
@@ -250,13 +252,6 @@ async fn list(client: &mut Client, backup: &Backup, heading: Value, params: &Par
         match_count.saturating_sub(SEARCH_LIMIT),
         params,
     ))
-}
-
-/// Whether the file's name contains the lowercase text `search`. Text with a slash is looked for in the whole path.
-fn name_contains(file: &File, search: &str) -> bool {
-    let name = file.path.rsplit('/').next().unwrap_or_default();
-    let searched = if search.contains('/') { &file.path } else { name };
-    searched.to_lowercase().contains(search.trim_matches('/'))
 }
 
 /// Collects a small file.
@@ -277,14 +272,15 @@ impl Sink for Preview {
     }
 }
 
-/// The contents of one version, if it is a small regular file.
+/// The contents of one version, if it is a small regular file, or the target of a link.
 async fn preview(
     client: &mut Client,
     version: Option<&(Backup, File)>,
     path: &str,
 ) -> Result<Option<Vec<u8>>> {
-    let Some((backup, _)) = version.filter(|(_, file)| file.kind == Kind::File && file.size <= PREVIEW_LIMIT)
-    else {
+    let is_small =
+        |file: &File| matches!(file.kind, Kind::File | Kind::Symlink) && file.size <= PREVIEW_LIMIT;
+    let Some((backup, _)) = version.filter(|(_, file)| is_small(file)) else {
         return Ok(None);
     };
     let mut contents = Preview(Vec::new());
@@ -293,21 +289,22 @@ async fn preview(
 }
 
 fn as_text(contents: Vec<u8>) -> Option<String> {
-    let text = String::from_utf8(contents).ok()?;
-    (!text.contains('\0')).then(|| text.replace("\r\n", "\n"))
+    String::from_utf8(contents)
+        .ok()
+        .filter(|text| !text.contains('\0'))
 }
 
 fn file_row(file: &File) -> Value {
     json!({
-        "path": file.path,
-        "name": file.path.rsplit('/').next(),
+        "path": file.argument(),
+        "shown": file.shown(),
+        "name": file.shown().rsplit('/').next(),
         "kind": kind(file),
         "size": file.size,
         "modified": file.modified,
-        "target": file.target,
+        "target": file.target.as_ref().map(escape),
         "log": file.log,
-        "exact": file.raw_path.is_none(),
-        "permissions": format!("{:04o} {}:{}", file.mode, file.uid, file.gid),
+        "permissions": permissions(file),
     })
 }
 
@@ -327,7 +324,7 @@ pub fn matches(heading: Value, versions: &Versions, known: &[Readable], params: 
     let names: BTreeMap<_, _> = known.iter().map(|backup| (&backup.id, &backup.source)).collect();
     let paths: Vec<_> = versions
         .found
-        .chunk_by(|(_, a), (_, b)| a.path == b.path)
+        .chunk_by(|(_, a), (_, b)| a.bytes() == b.bytes())
         .collect();
 
     let rows = paged(&paths, params, |found| {
@@ -355,10 +352,15 @@ pub struct EarlierVersion {
 /// The unified diff from an earlier version to the text `new`. Returns `None` if that version is not text.
 fn line_diff(earlier: EarlierVersion, new: &str) -> Option<Value> {
     let old = as_text(earlier.contents)?;
-    let diff = TextDiff::configure()
-        .timeout(DIFF_LIMIT)
-        .diff_lines(old.as_str(), new);
-    let unified = diff.unified_diff().missing_newline_hint(false).to_string();
+    // Only a change of the line endings makes them worth showing.
+    let texts = [old.as_str(), new];
+    let has_bare_feed = texts.iter().any(|text| text.replace("\r\n", "").contains('\n'));
+    let [old, new] = texts.map(|text| text.replace("\r\n", if has_bare_feed { " [CRLF]\n" } else { "\n" }));
+    let diff = TextDiff::configure().timeout(DIFF_LIMIT).diff_lines(&old, &new);
+    let unified = diff
+        .unified_diff()
+        .missing_newline_hint(old.ends_with('\n') != new.ends_with('\n'))
+        .to_string();
 
     Some(json!({ "since": earlier.started, "lines": unified.lines().collect::<Vec<_>>() }))
 }
@@ -379,21 +381,20 @@ pub fn file(
         .map(|version| (&version.id, &version.source))
         .collect();
 
-    // Consecutive backups with the same contents share a row.
+    // Consecutive backups with the same version share a row. A row shows one of them, on which all its links act.
     let runs = versions
         .found
-        .chunk_by(|(_, a), (_, b)| a.kind == b.kind && a.fingerprint == b.fingerprint);
+        .chunk_by(|(_, a), (_, b)| a.is_same_version(b, File::has_same_fingerprint));
     let rows = paged(&runs.rev().collect::<Vec<_>>(), params, |run| {
         let named = run
             .iter()
-            .rfind(|(version, _)| names.contains_key(&version.id))
-            .or(run.last());
+            .max_by_key(|(version, _)| (version == backup, names.contains_key(&version.id)));
         json!(named.map(|(version, file)| json!({
             "source": names.get(&version.id),
             "started": version.started,
             "count": run.len(),
             "file": file_row(file),
-            "current": run.iter().any(|(version, _)| version == backup),
+            "current": version == backup,
         })))
     });
 
@@ -410,7 +411,7 @@ pub fn file(
             "versions": rows,
             "unreadable": versions.unreadable.len(),
             "file": current.map(|(_, file)| file_row(file)),
-            "text": text,
+            "text": text.map(|text| text.replace("\r\n", "\n")),
             "changes": changes,
         }),
     )
@@ -436,7 +437,7 @@ pub fn diff(
             (selected, compared)
         };
 
-        json!({ "cells": change_row(change), "path": path_of(change), "source": source, "other": counterpart })
+        json!({ "cells": change_row(change), "path": change.file().map(File::argument), "source": source, "other": counterpart })
     });
 
     Page::new(

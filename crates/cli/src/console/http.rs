@@ -196,6 +196,10 @@ async fn read_fields(query: &str, body: Body) -> Option<BTreeMap<String, String>
         .ok()?;
 
     let Query(mut values) = Query::<BTreeMap<String, String>>::try_from_uri(&all).ok()?;
+    // A pasted name often has a space around it. Only a path can really have one.
+    for (_, value) in values.iter_mut().filter(|(key, _)| *key != "path") {
+        *value = value.trim().to_owned();
+    }
     values.retain(|_, value| !value.is_empty());
     Some(values)
 }

@@ -266,7 +266,7 @@ pub fn overview(data: &Data, params: &Params) -> Page {
     });
     let volumes = paged(&rows, params, |row| volume_row(data, row));
 
-    let deletions = data.listing.deletions();
+    let deletions = data.deletions();
     let holds = summarize_holds("Holdfast", &deletions);
     let held = deletions.iter().filter(|deletion| deletion.state.is_held());
 
@@ -344,7 +344,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
     let problems = findings_of(data, namespace, policy_name, pvc);
     let details = policy.map(|policy| policy_details(data, policy, row));
     let restored = last_restore(data, pvc);
-    let mut deleted = data.listing.deletions();
+    let mut deleted = data.deletions();
     let mut of_this_pvc = deleted.clone();
     of_this_pvc.retain(|deletion| deletion.pvc.as_deref() == pvc);
     deleted.retain(|deletion| {
@@ -465,12 +465,15 @@ fn schedule_with_zone(schedule: &SnapshotSchedule) -> String {
     )
 }
 
-/// The newest successful Restore into the existing PVC.
+/// The newest successful Restore into the PVC, also if the Restore created it.
 fn last_restore(data: &Data, pvc: Option<&str>) -> Option<Value> {
     let restores = data.restores.iter().filter(|restore| {
-        let target = restore.spec.target.pvc_ref.as_ref();
-        restore.outcome() == Some(Outcome::Succeeded)
-            && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
+        let target = restore
+            .status
+            .as_ref()
+            .and_then(|status| status.target.as_ref()?.pvc_ref.as_ref());
+        let has_written = restore.outcome() == Some(Outcome::Succeeded) && !restore.spec.dry_run;
+        has_written && target.is_some_and(|target| Some(target.name.as_str()) == pvc)
     });
 
     let (at, backup, partial) = restores
@@ -545,7 +548,7 @@ fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
 /// The held deletions of each repository, and the table of `deletions`. With the field `pvc`, the table has each
 /// deleted backup of that PVC.
 pub fn deletions(data: &Data, params: &Params) -> Page {
-    let mut all = data.listing.deletions();
+    let mut all = data.deletions();
     all.reverse();
     let explanations = explain_holds(&data.listing.snapshots, &data.schedules, Counts::Shown);
 

@@ -3,6 +3,7 @@
 use anyhow::Result;
 use axum::http::StatusCode;
 use axum::response::{Html, IntoResponse as _, Response};
+use holdfast_core::command::quote;
 use jiff::Timestamp;
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::Serde;
@@ -11,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::http::Params;
 use crate::client::clock;
+use crate::client::text::{is_control, typable};
 use crate::terminal::style;
 
 /// Rows of a table on one page.
@@ -74,7 +76,8 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
 
     environment.add_filter("bytes", |number: i128| style::bytes(number));
     environment.add_filter("duration", holdfast_core::units::duration);
-    environment.add_filter("shell", shell);
+    environment.add_filter("shell", |word: &str| quote(&typable(word)));
+    environment.add_filter("typable", typable);
     environment.add_filter("time", |text: String| {
         text.parse::<Timestamp>()
             .map_or(text, |time| time.strftime("%Y-%m-%d %H:%M:%SZ").to_string())
@@ -91,26 +94,9 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
     Ok(environment)
 }
 
-/// Whether the character is a control character or reorders text, which can disguise a file's name.
+/// Whether the character can disguise a text, such as the contents of a file.
 pub fn is_deceptive(c: char) -> bool {
-    (c.is_control() && c != '\n' && c != '\t')
-        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Quotes one word for a POSIX shell. Quotes do not hide control characters from the terminal, so they become spaces.
-pub fn shell(word: String) -> String {
-    if !word.is_empty()
-        && word
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_./=:".contains(c))
-    {
-        return word;
-    }
-
-    format!(
-        "'{}'",
-        crate::client::text::printable(&word).replace('\'', r"'\''")
-    )
+    is_control(c) && c != '\n' && c != '\t'
 }
 
 /// Renders a page. `shared` is the object with the values that the layout needs.

@@ -11,7 +11,7 @@ use crate::terminal::transcript::{SharedTranscript, Transcript, recording};
 
 /// The error of failed work, which every request for the result gets. It is displayed with its causes.
 #[derive(Debug, Clone)]
-pub struct TaskError(Arc<anyhow::Error>);
+pub struct TaskError(pub Arc<anyhow::Error>);
 
 impl TaskError {
     fn new(error: anyhow::Error) -> Self {

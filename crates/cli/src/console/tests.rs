@@ -635,7 +635,6 @@ async fn hostile_names_and_contents_are_escaped() {
             "{text}"
         );
     }
-    assert_eq!(render::shell("a'$(b)".to_owned()), r"'a'\''$(b)'");
 }
 
 #[tokio::test(start_paused = true)]

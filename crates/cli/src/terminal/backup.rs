@@ -198,7 +198,8 @@ async fn follow(connection: &Connection, snapshot: Snapshot, deadline: Option<In
     submit::wait(connection, snapshot, deadline).await
 }
 
-/// Returns an error message once [`BLOCKED_CHECKS`] consecutive checks have found the backup blocked.
+/// Returns an error message once [`BLOCKED_CHECKS`] consecutive checks have found the backup blocked. The console shows
+/// the cause and keeps waiting, because it blocks no terminal.
 async fn wait_until_blocked(connection: &Connection, snapshot: &Snapshot) -> String {
     let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
     let mut checks = 0;
@@ -209,7 +210,9 @@ async fn wait_until_blocked(connection: &Connection, snapshot: &Snapshot) -> Str
             checks = 0;
             continue;
         };
-        let Some(cause) = blocker(connection, &current).await else {
+        let cause = blocker(connection, &current).await;
+        transcript::update(|transcript| transcript.obstacle.clone_from(&cause));
+        let (Some(cause), false) = (cause, transcript::is_recording()) else {
             checks = 0;
             continue;
         };

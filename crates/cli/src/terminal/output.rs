@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result};
 use comfy_table::{Table, presets};
-use console::Term;
+use console::{AnsiCodeIterator, Term};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::client::text::printable;
+use crate::client::text::{is_control, printable};
 use crate::terminal::{spinner, transcript, wrap};
 #[cfg(test)]
 use crate::testing::terminal::{stdout, terminal_width};
@@ -142,7 +142,21 @@ pub fn print_stderr(text: &str) {
 /// Like [`print_stderr`], but keeps the lines as they are.
 pub fn print_stderr_verbatim(text: &str) {
     spinner::clear();
-    eprint!("{text}");
+    eprint!("{}", defused(text));
+}
+
+/// Leaves only line breaks, tabs and colors of the control characters, so that no text from a cluster can control the
+/// terminal, whichever command prints it.
+fn defused(text: &str) -> String {
+    let parts = AnsiCodeIterator::new(text).map(|(part, is_code)| {
+        // The code 8 hides text.
+        let is_color = is_code && part.ends_with('m') && !part.contains('8');
+        part.replace(
+            |c| is_control(c) && !is_color && c != '\n' && c != '\t',
+            "\u{fffd}",
+        )
+    });
+    parts.collect()
 }
 
 /// Formats a line for [`print_stderr`].
@@ -165,6 +179,11 @@ pub fn print(text: &str) -> Result<()> {
 /// Writes a log or a script to standard output, and keeps its lines as they are.
 pub fn print_verbatim(text: &str) -> Result<()> {
     spinner::clear();
+    let text = if IS_STRUCTURED.load(Ordering::Relaxed) {
+        text
+    } else {
+        &defused(text)
+    };
     match stdout().write_all(text.as_bytes()) {
         // A closed pipe, as with `head`, is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
@@ -175,6 +194,12 @@ pub fn print_verbatim(text: &str) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_colors_reach_the_terminal() {
+        let text = "\x1b[1;31mred\x1b[0m\n\x1b[2J\x1b[8m\x1b]0;title\x07\r\u{202e}";
+        assert_eq!(defused(text), "\x1b[1;31mred\x1b[0m\n�[2J�[8m�]0;title���");
+    }
 
     #[test]
     fn table_hides_columns_and_escape_sequences() {

@@ -234,6 +234,16 @@ impl fmt::Display for Deleted {
     }
 }
 
+/// The error that [`wait`] returns when the object with this title cannot be read, so that its result is unknown.
+#[derive(Debug)]
+pub struct OutOfSight(String);
+
+impl fmt::Display for OutOfSight {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "stopped waiting for {}, which may still be running", self.0)
+    }
+}
+
 /// Waits until the run ends, successfully or not.
 ///
 /// # Errors
@@ -270,7 +280,8 @@ pub async fn wait_unless<K: Run>(
         objects::changed(&api, &object, POLL_INTERVAL).await;
         let polled = errors
             .tolerate(api.get_opt(&object.name_any()).await)
-            .map_err(|error| objects::failed("get", &K::plural(&()), namespace.as_deref(), error))?;
+            .map_err(|error| objects::failed("get", &K::plural(&()), namespace.as_deref(), error))
+            .with_context(|| OutOfSight(title.clone()))?;
         if let Some(found) = polled {
             let same = found.filter(|found| found.uid() == object.uid());
             object = same.with_context(|| Deleted(title.clone()))?;

@@ -18,6 +18,10 @@ pub struct Transcript {
     pub warnings: Vec<String>,
     /// Whether a backup limit blocked the object that the command last waited for.
     pub needs_quota: bool,
+    /// The problem that keeps the command's backup from starting.
+    pub obstacle: Option<String>,
+    /// Whether `protect` ended because the namespace does not allow root, and might work without it.
+    pub may_avoid_root: bool,
     /// The progress of the backup or restore that the command is waiting for.
     pub progress: Option<Progress>,
     /// The rate and the remaining time, as a suffix for `progress`.
@@ -26,6 +30,8 @@ pub struct Transcript {
     pub undo_snapshot: Option<String>,
     /// Whether a rollback has passed its checks, and ended only because it needs a confirmation.
     pub needs_confirmation: bool,
+    /// The lines in which a rollback says what it would do, once it has begun to.
+    pub review: Option<Vec<String>>,
 }
 
 /// A transcript that the console reads while the command writes it.
@@ -57,9 +63,12 @@ pub fn warn(message: &str) {
     update(|transcript| transcript.warnings.push(line));
 }
 
-/// Adds a line to the current transcript, if there is one and the line is new.
+/// Adds a line to the review of the current transcript or, if the line is new, to its other lines.
 pub fn record(line: String) {
-    update(|Transcript { lines, .. }| {
+    update(|Transcript { lines, review, .. }| {
+        if let Some(review) = review {
+            return review.push(line);
+        }
         if !line.is_empty() && lines.last() != Some(&line) {
             lines.push(line);
         }

@@ -2,10 +2,12 @@
 
 use holdfast_api::names;
 use holdfast_operator::audit::Change;
+use http::Method;
 use serde_json::{Value, json};
 
 use super::TestEnv;
 use super::other_controllers::with_scheduled_backups;
+use crate::fixtures::lines;
 
 /// Asserts that the commands with which a user decides have each of the parts.
 async fn assert_explained(env: &TestEnv, parts: &[&str]) {
@@ -30,12 +32,9 @@ fn condition(object: &Value, kind: &str) -> String {
 }
 
 fn events(env: &TestEnv, reason: &str) -> Vec<String> {
-    let matching = env
-        .list("events")
-        .into_iter()
-        .filter(|event| event["reason"] == reason);
-    matching
-        .map(|event| event["note"].as_str().unwrap().to_owned())
+    let all = env.server.writes(&Method::POST, "/events").into_iter();
+    all.filter(|event| event.body["reason"] == reason)
+        .map(|event| event.body["note"].as_str().unwrap().to_owned())
         .collect()
 }
 
@@ -152,9 +151,8 @@ async fn bin_names_the_user_despite_a_restart_in_the_quiet_window() {
     env.ok("deletions")
         .await
         .assert_has("External: alice deleted 1 Snapshot at");
-    env.ok("deletions wiki")
-        .await
-        .assert_has("External alice Recoverable");
+    let table = lines(&env.ok("deletions wiki").await.stdout).join("\n");
+    assert!(table.contains("External alice Recoverable"), "{table}");
     assert!(events(&env, "MovedToBin")[0].starts_with("alice deleted 1 Snapshot at"));
 
     let entry = format!("deletedsnapshots/{}", env.names("deletedsnapshots")[0]);
@@ -176,9 +174,11 @@ async fn prune_names_its_policy() {
     );
     env.advance("5m").await;
 
-    let output = env.ok("deletions -o wide").await;
-    output.assert_has("RetentionChange policy wiki");
-    assert!(!output.stdout.contains("rejected"), "{output}");
+    let table = lines(&env.ok("deletions -o wide").await.stdout).join("\n");
+    assert!(
+        table.contains("RetentionChange policy wiki") && !table.contains("rejected"),
+        "{table}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -5,6 +5,7 @@
 //! kopia stops at an entry that the application has just deleted, and cannot ignore that error without ignoring
 //! unreadable files too. On a live volume, the error is therefore temporary, and a retry reuses the uploaded data.
 
+use crate::files::shown;
 use crate::{EngineError, ErrorClass};
 use holdfast_protocol::work::EngineKind;
 use std::fs;
@@ -15,12 +16,17 @@ const CONTEXT: &str = "the backup failed";
 /// The messages of `EIO`, and of `EUCLEAN` and `EBADMSG`, with which ext4 and XFS report corruption.
 const DISK_ERRORS: [&str; 3] = ["input/output error", "structure needs cleaning", "bad message"];
 
-/// The error for a `report` that shows damage in the volume at `root`. Its class is not [`ErrorClass::SourceUnreadable`],
-/// because another user could not read the entry either.
-pub(crate) fn failing_disk(report: &str, root: &Path, engine: EngineKind) -> Option<EngineError> {
-    let why = DISK_ERRORS.into_iter().find_map(|cause| {
+/// The error for a `report` that shows damage in the volume at `root`, or a path that is too long. Its class is not
+/// [`ErrorClass::SourceUnreadable`], because another user could not read the entry either.
+pub(crate) fn unreadable_for_all(report: &str, root: &Path, engine: EngineKind) -> Option<EngineError> {
+    let disk = DISK_ERRORS.map(|cause| (cause, "The volume's disk may be failing, so check it"));
+    let length = (
+        "file name too long",
+        "Linux cannot open a path of more than 4,095 bytes, so move the directory up",
+    );
+    let (why, fix) = disk.into_iter().chain([length]).find_map(|(cause, fix)| {
         let path = failed_entry(report, root, cause)?;
-        Some(format!("cannot read {path} in the volume ({cause})"))
+        Some((format!("cannot read {path} in the volume ({cause})"), fix))
     })?;
 
     let alternative = match engine {
@@ -28,7 +34,7 @@ pub(crate) fn failing_disk(report: &str, root: &Path, engine: EngineKind) -> Opt
         EngineKind::Restic => "",
     };
     let advice = format!(
-        "No backup was saved. The volume's disk may be failing, so check it. To back up the other files, add that path or \
+        "No backup was saved. {fix}. To back up the other files, add that path or \
          its directory to spec.files.ignoreRules in the SnapshotPolicy{alternative}"
     );
     Some(EngineError::explained(ErrorClass::Failed, CONTEXT, why, &advice))
@@ -66,5 +72,5 @@ pub(crate) fn is_gone(root: &Path) -> bool {
 fn failed_entry(report: &str, root: &Path, cause: &str) -> Option<String> {
     let end = report.to_ascii_lowercase().find(&format!(": {cause}"))?;
     let (_, path) = report[..end].rsplit_once(&format!("{}/", root.display()))?;
-    Some(format!("/{path}"))
+    Some(format!("/{}", shown(Path::new(path))))
 }

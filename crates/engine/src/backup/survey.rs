@@ -181,11 +181,11 @@ impl Survey {
     }
 }
 
-/// The end of the path relative to `root`, with non-ASCII bytes escaped.
+/// The end of the escaped path relative to `root`.
 #[must_use]
 pub fn display(root: &Path, path: &Path) -> String {
     let relative = path.strip_prefix(root).unwrap_or(path).as_os_str();
-    let text = relative.as_encoded_bytes().escape_ascii().to_string();
+    let text = holdfast_protocol::text::escape(relative.as_encoded_bytes());
     if text.is_empty() {
         return "the root directory".to_owned();
     }

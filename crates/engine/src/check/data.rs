@@ -63,7 +63,7 @@ pub(crate) fn check_data(
     paths: &[String],
     read: DataToRead<'_>,
 ) -> Result<(), EngineError> {
-    let selection = Selection::parse(paths)?;
+    let selection = Selection::parse(paths)?.resolve(source, snapshot)?;
     let scope = Scope::Restored(&selection);
     let root = restored_root(source, snapshot)?;
     if read == DataToRead::OnlyListings {

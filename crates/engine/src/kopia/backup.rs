@@ -260,7 +260,7 @@ fn explain_source_error(stderr: &str, root: &Path, source_use: SourceUse) -> Opt
         .lines()
         .find(|line| line.starts_with("Error when processing ") || line.contains("upload error: "))?;
 
-    read_error::failing_disk(report, root, EngineKind::Kopia).or_else(|| match source_use {
+    read_error::unreadable_for_all(report, root, EngineKind::Kopia).or_else(|| match source_use {
         SourceUse::Live => read_error::deleted_entry(report, root),
         SourceUse::Idle => None,
     })

@@ -260,7 +260,7 @@ fn back_up_directory(
         std::slice::from_ref(&request.read_from),
     );
     if let Some(fault) = writer.source_errors.summary() {
-        let explained = read_error::failing_disk(&fault, &request.read_from, EngineKind::Restic);
+        let explained = read_error::unreadable_for_all(&fault, &request.read_from, EngineKind::Restic);
         return Err(explained.unwrap_or_else(|| unreadable(fault)));
     }
     done.map_err(|e| failed(CONTEXT, &e))

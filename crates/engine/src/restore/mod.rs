@@ -75,7 +75,7 @@ impl PlanError {
         let problem = format!(
             "user {} may not change /{} (owner {uid}:{gid}, mode {mode:04o}) in the target volume",
             geteuid().as_raw(),
-            path.display(),
+            crate::files::shown(path),
         );
         Self::rejected(Rejection::TargetDenied, problem, "")
     }

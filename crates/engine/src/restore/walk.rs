@@ -198,8 +198,8 @@ pub(crate) fn select_entries(
         if is_selected(log) {
             let why = "is the log of a database, and can corrupt any other version of that database";
             let remedy = format!(
-                "Select {:?}, which includes its log",
-                directory.join(&database.name)
+                "Select \"{}\", which includes its log",
+                crate::files::shown(&directory.join(&database.name))
             );
             return Err(rejected(&directory.join(&log.name), why, &remedy));
         }

@@ -4,6 +4,7 @@ use crate::failure::{failure, failure_of};
 use crate::permissions::access::{self, Entry};
 use crate::permissions::credentials;
 use holdfast_engine::backup::survey::Survey;
+use holdfast_engine::files::shown;
 use holdfast_engine::{EngineError, ErrorClass};
 use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::work::{BackupItem, EngineKind};
@@ -73,7 +74,9 @@ fn find_denied(root: &Path, report: &str) -> Vec<Denied> {
         mode: metadata.mode() & 0o777,
     });
 
-    let mut found: Vec<_> = all.filter(|file| report.contains(&file.path)).collect();
+    // A report may have other white space than the name.
+    let is_reported = |file: &Denied| file.path.split_whitespace().all(|word| report.contains(word));
+    let mut found: Vec<_> = all.filter(is_reported).collect();
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
 }
@@ -82,7 +85,9 @@ fn message(denied: &[Denied], user: u32, remedy: &str) -> String {
     let files: Vec<_> = denied
         .iter()
         .take(MAX_NAMED_FILES)
-        .map(|Denied { path, uid, gid, mode }| format!("/{path} (owner {uid}:{gid}, mode {mode:04o})"))
+        .map(|Denied { path, uid, gid, mode }| {
+            format!("/{} (owner {uid}:{gid}, mode {mode:04o})", shown(Path::new(path)))
+        })
         .collect();
     format!(
         "The backup ran as user {user}, who may not read {} in the volume. No backup was saved. {remedy}.",

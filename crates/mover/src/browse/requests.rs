@@ -2,19 +2,18 @@
 
 use super::search;
 use crate::resolve::resolve_in;
-use crate::tree::{self, Pair};
-use holdfast_engine::database_logs::find_pairs;
+use crate::tree::{self, Node, Pair};
 use holdfast_engine::files::{Entry, FileKind, OwnerAndMode, Reader};
 use holdfast_engine::{EngineError, ErrorClass, Listing, SnapshotInfo};
 use holdfast_protocol::browse::{
     Backup, Change, FRAME_LIMIT, File, Kind, Request, Response, Wanted, digest, send,
 };
 use holdfast_protocol::ids::SnapshotId;
+use holdfast_protocol::pattern::Pattern;
 use holdfast_protocol::restore::{Lookup, SnapshotQuery};
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// The number of files whose contents are requested from the engine at once.
 const FILES_PER_READ: usize = 1_000;
@@ -44,10 +43,10 @@ struct PendingFile {
 }
 
 impl PendingFile {
-    fn new(path: &Path, entry: &Entry) -> Self {
+    fn new(node: &Node) -> Self {
         Self {
-            file: describe(path, entry),
-            entry: entry.clone(),
+            file: describe(node),
+            entry: node.entry.clone(),
         }
     }
 }
@@ -73,7 +72,7 @@ impl View<'_> {
             } => self.list(backup, &tree::relative(path), *recursive, output),
             Request::Read { backup, path } => self.read(backup, &tree::relative(path), output),
             Request::Find { path } => self.find(&tree::relative(path), output),
-            Request::Search { pattern } => self.search(pattern, output),
+            Request::Search { pattern, partial } => self.search(&Pattern::new(pattern, *partial), output),
             Request::Diff { from, to, path } => self.diff(from, to, &tree::relative(path), output),
         }
     }
@@ -83,35 +82,6 @@ impl View<'_> {
             return Err(failed(format!("the source has no backup {id}")));
         };
         tree::look_up(&*self.reader, &[snapshot], path).remove(0)
-    }
-
-    /// The paths of the non-empty logs of the file `top` at `path`, or of the files in that directory, by their databases.
-    fn logs(
-        &self,
-        id: &SnapshotId,
-        path: &Path,
-        top: &Entry,
-    ) -> Result<BTreeMap<PathBuf, String>, EngineError> {
-        let (parent, directory) = match path.parent() {
-            Some(parent) if !top.is_directory() => (parent, self.entry(id, parent)?),
-            Some(_) | None => (path, Some(top.clone())),
-        };
-
-        let mut logs = BTreeMap::new();
-        self.reader
-            .directories(directory.as_ref().as_slice(), &mut |_, entries| {
-                let is_wanted = |database: &Entry, log: &Entry| {
-                    log.size > 0 && (top.is_directory() || database.name == top.name)
-                };
-                for (database, log) in find_pairs(&*self.reader, &entries, is_wanted)? {
-                    logs.insert(
-                        parent.join(&database.name),
-                        parent.join(&log.name).display().to_string(),
-                    );
-                }
-                Ok(())
-            })?;
-        Ok(logs)
     }
 
     fn missing_response(&self, path: &Path) -> Response {
@@ -149,22 +119,18 @@ impl View<'_> {
             return Ok(self.missing_response(start));
         };
 
-        let mut logs = self.logs(id, start, &top)?;
-
         // The walk visits `top` first, and a directory's listing omits the directory itself.
-        let mut skip_top = top.is_directory();
+        let mut skip_top = top.entry.is_directory();
         let mut links = Vec::new();
-        tree::walk(&*self.reader, start, top, |path, entry| {
+        tree::walk(&*self.reader, top, |node| {
             if std::mem::take(&mut skip_top) {
                 return Ok(true);
             }
 
-            if entry.info.kind == FileKind::Symlink && entry.size <= MAX_TARGET_BYTES {
-                links.push(PendingFile::new(path, entry));
+            if has_target(node) {
+                links.push(PendingFile::new(node));
             } else {
-                let mut file = describe(path, entry);
-                file.log = logs.remove(path);
-                emit(output, &Response::File(file))?;
+                emit(output, &Response::File(describe(node)))?;
             }
 
             if links.len() >= FILES_PER_READ {
@@ -177,21 +143,26 @@ impl View<'_> {
         Ok(Response::Done)
     }
 
-    /// Sends the links with their targets. If the targets cannot be read, the links are still listed.
     fn send_links(&self, links: Vec<PendingFile>, output: &mut impl Write) -> Result<(), EngineError> {
+        let mut files = self.with_targets(links).into_iter();
+        files.try_for_each(|file| emit(output, &Response::File(file)))
+    }
+
+    /// The links with their targets, or without them if they cannot be read.
+    fn with_targets(&self, links: Vec<PendingFile>) -> Vec<File> {
         let entries: Vec<&Entry> = links.iter().map(|link| &link.entry).collect();
         let mut targets = vec![0_u8; entries.iter().map(|entry| entry.size as usize).sum()];
         let mut unwritten = targets.as_mut_slice();
         let is_complete = self.reader.contents(&entries, &mut unwritten).is_ok() && unwritten.is_empty();
 
         let mut rest = targets.as_slice();
-        for PendingFile { mut file, entry } in links {
+        let files = links.into_iter().map(|PendingFile { mut file, entry }| {
             let (target, others) = rest.split_at(entry.size as usize);
             file.target = is_complete.then(|| String::from_utf8_lossy(target).into_owned());
             rest = others;
-            emit(output, &Response::File(file))?;
-        }
-        Ok(())
+            file
+        });
+        files.collect()
     }
 
     fn read(&self, id: &SnapshotId, start: &Path, output: &mut impl Write) -> Answer {
@@ -200,11 +171,11 @@ impl View<'_> {
         };
 
         let mut pending = Vec::new();
-        tree::walk(&*self.reader, start, top, |path, entry| {
-            if entry.size > 0 {
-                pending.push(PendingFile::new(path, entry));
+        tree::walk(&*self.reader, top, |node| {
+            if node.entry.size > 0 {
+                pending.push(PendingFile::new(node));
             } else {
-                emit(output, &Response::File(describe(path, entry)))?;
+                emit(output, &Response::File(describe(node)))?;
             }
 
             if pending.len() >= FILES_PER_READ {
@@ -239,25 +210,21 @@ impl View<'_> {
         for (snapshot, found) in all.iter().zip(tree::look_up(&*self.reader, &all, path)) {
             match found {
                 Ok(None) => {}
-                Ok(Some(entry)) => emit(
-                    output,
-                    &Response::Version(backup(snapshot), describe(path, &entry)),
-                )?,
+                Ok(Some(node)) => emit(output, &Response::Version(backup(snapshot), describe(&node)))?,
                 Err(error) => emit(output, &Response::Unreadable(backup(snapshot), error.to_string()))?,
             }
         }
         Ok(Response::Done)
     }
 
-    fn search(&self, pattern: &str, output: &mut impl Write) -> Answer {
-        let pattern = search::compile(pattern).map_err(failed)?;
+    fn search(&self, pattern: &Pattern, output: &mut impl Write) -> Answer {
         let mut matches = 0;
 
         search::search(
             &*self.reader,
             &self.listing.snapshots,
-            &pattern,
-            |snapshot, path, entry| {
+            pattern,
+            |snapshot, node| {
                 matches += 1;
                 if matches > MAX_MATCHES {
                     let why = format!("they have more than {MAX_MATCHES} matches");
@@ -269,10 +236,7 @@ impl View<'_> {
                     ));
                 }
 
-                emit(
-                    output,
-                    &Response::Version(backup(snapshot), describe(path, entry)),
-                )
+                emit(output, &Response::Version(backup(snapshot), describe(node)))
             },
         )?;
         Ok(Response::Done)
@@ -287,43 +251,50 @@ impl View<'_> {
             return Ok(self.missing_response(start));
         }
 
-        tree::walk_pairs(&*self.reader, start, top, |path, pair| {
-            if !is_unchanged(pair) {
-                let change = Change {
-                    before: pair.older.as_ref().map(|entry| describe(path, entry)),
-                    after: pair.newer.as_ref().map(|entry| describe(path, entry)),
-                };
-                emit(output, &Response::Change(Box::new(change)))?;
+        let mut links = Vec::new();
+        tree::walk_pairs(&*self.reader, top, |Pair { older, newer }| {
+            let (before, after) = (older.as_ref().map(describe), newer.as_ref().map(describe));
+            let sides = before.as_ref().zip(after.as_ref());
+            let is_identical = sides.is_some_and(|(a, b)| a.kind == b.kind && a.has_same_fingerprint(b));
+            match (
+                Change::between(before, after, File::has_same_fingerprint),
+                older,
+                newer,
+            ) {
+                (None, ..) => {}
+                (Some(_), Some(older), Some(newer)) if has_target(older) && has_target(newer) => {
+                    links.extend([older, newer].map(PendingFile::new));
+                }
+                (Some(change), ..) => emit(output, &Response::Change(Box::new(change)))?,
             }
-            Ok(!has_same_contents(pair))
+
+            if links.len() >= FILES_PER_READ {
+                self.send_changed_links(std::mem::take(&mut links), output)?;
+            }
+            Ok(!is_identical)
         })?;
+
+        self.send_changed_links(links, output)?;
         Ok(Response::Done)
+    }
+
+    /// `links` has the older and then the newer version of each.
+    fn send_changed_links(
+        &self,
+        links: Vec<PendingFile>,
+        output: &mut impl Write,
+    ) -> Result<(), EngineError> {
+        let mut files = self.with_targets(links).into_iter();
+        while let before @ Some(_) = files.next() {
+            let after = files.next();
+            emit(output, &Response::Change(Box::new(Change { before, after })))?;
+        }
+        Ok(())
     }
 }
 
-fn has_same_contents(pair: &Pair) -> bool {
-    let Pair {
-        older: Some(older),
-        newer: Some(newer),
-    } = pair
-    else {
-        return false;
-    };
-    older.info.kind == newer.info.kind && older.object == newer.object
-}
-
-/// A change inside a directory is not a change of the directory itself.
-fn is_unchanged(pair: &Pair) -> bool {
-    let Pair {
-        older: Some(older),
-        newer: Some(newer),
-    } = pair
-    else {
-        return false;
-    };
-
-    let are_directories = older.is_directory() && newer.is_directory();
-    (are_directories || has_same_contents(pair)) && older.info.access == newer.info.access
+fn has_target(node: &Node) -> bool {
+    node.entry.info.kind == FileKind::Symlink && node.entry.size <= MAX_TARGET_BYTES
 }
 
 /// Divides the concatenated contents of non-empty files into `File` and `Data` messages.
@@ -365,7 +336,16 @@ fn backup(snapshot: &SnapshotInfo) -> Backup {
     }
 }
 
-fn describe(path: &Path, entry: &Entry) -> File {
+fn describe(node: &Node) -> File {
+    let mut file = describe_entry(&node.path, &node.entry);
+    if let Some(log) = &node.log {
+        let log = describe_entry(&node.path.with_file_name(&log.name), log);
+        (file.log, file.log_file) = (Some(log.argument()), Some(Box::new(log)));
+    }
+    file
+}
+
+fn describe_entry(path: &Path, entry: &Entry) -> File {
     let OwnerAndMode { uid, gid, mode } = entry.info.access;
     let mut fingerprint = digest(entry.object.as_encoded_bytes());
     fingerprint.truncate(FINGERPRINT_LENGTH);
@@ -385,6 +365,7 @@ fn describe(path: &Path, entry: &Entry) -> File {
         size: entry.size,
         target: None,
         log: None,
+        log_file: None,
         mode,
         uid,
         gid,

@@ -1,11 +1,12 @@
 //! Finds the entries that match a name or a pattern, in every directory of several snapshots.
 
-use globset::{Glob, GlobBuilder, GlobSet, GlobSetBuilder};
+use crate::tree::{self, Node};
 use holdfast_engine::files::{Entry, Reader};
 use holdfast_engine::{EngineError, SnapshotInfo};
+use holdfast_protocol::pattern::Pattern;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The directories of one depth, by path and object ID.
 type Level<'a> = BTreeMap<(PathBuf, OsString), SharedDirectory<'a>>;
@@ -17,32 +18,12 @@ struct SharedDirectory<'a> {
     snapshots: Vec<&'a SnapshotInfo>,
 }
 
-/// Compiles a pattern. As in `.gitignore`, one without a slash matches in every directory. The text also matches
-/// literally, because file names can contain brackets.
-pub(super) fn compile(pattern: &str) -> Result<GlobSet, globset::Error> {
-    let prefix = if pattern.contains('/') { "" } else { "**/" };
-    let relative = crate::tree::relative(pattern).to_string_lossy().into_owned();
-
-    let mut set = GlobSetBuilder::new();
-    set.add(glob(prefix, &globset::escape(&relative))?);
-    if let Ok(wildcards) = glob(prefix, &relative) {
-        set.add(wildcards);
-    }
-    set.build()
-}
-
-fn glob(prefix: &str, pattern: &str) -> Result<Glob, globset::Error> {
-    GlobBuilder::new(&format!("{prefix}{pattern}"))
-        .literal_separator(true)
-        .build()
-}
-
 /// Visits each matching entry of each snapshot. A directory that several snapshots share is read once.
 pub(super) fn search(
     reader: &dyn Reader,
     snapshots: &[SnapshotInfo],
-    pattern: &GlobSet,
-    mut visit: impl FnMut(&SnapshotInfo, &Path, &Entry) -> Result<(), EngineError>,
+    pattern: &Pattern,
+    mut visit: impl FnMut(&SnapshotInfo, &Node) -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
     let mut next = Level::new();
     for snapshot in snapshots {
@@ -55,16 +36,15 @@ pub(super) fn search(
 
         reader.directories(&directories, &mut |index, entries| {
             let parent = &level[index];
-            for entry in entries {
-                let path = parent.path.join(&entry.name);
-                if pattern.is_match(&path) {
-                    for snapshot in &parent.snapshots {
-                        visit(snapshot, &path, &entry)?;
-                    }
+            let is_match =
+                |entry: &Entry| pattern.matches(parent.path.join(&entry.name).as_os_str().as_encoded_bytes());
+            for node in tree::nodes(reader, &parent.path, &entries, is_match)? {
+                for snapshot in &parent.snapshots {
+                    visit(snapshot, &node)?;
                 }
-                if entry.is_directory() {
-                    add(&mut next, path, entry, &parent.snapshots);
-                }
+            }
+            for entry in entries.into_iter().filter(Entry::is_directory) {
+                add(&mut next, parent.path.join(&entry.name), entry, &parent.snapshots);
             }
             Ok(())
         })?;

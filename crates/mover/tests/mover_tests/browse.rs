@@ -1,15 +1,29 @@
 //! Tests a browse session of the mover binary through its socket.
 
 use crate::bucket::Bucket;
+use crate::restores::restore_item;
 use crate::support::{Fixture, source};
-use holdfast_protocol::browse::{Request, Response, Session, Wanted, digest, receive, send};
-use holdfast_protocol::restore::SnapshotQuery;
+use holdfast_protocol::browse::{File, Request, Response, Session, Wanted, digest, receive, send};
+use holdfast_protocol::restore::{Existing, RestoreItem, SnapshotQuery};
+use holdfast_protocol::text::{composed, escape, is_control};
 use holdfast_protocol::work::{EngineKind, Operation, short_id};
+use proptest::prelude::{Strategy, prop_oneof};
+use proptest::sample::select;
+use proptest::strategy::ValueTree as _;
+use proptest::test_runner::TestRunner;
 use serde_json::json;
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::net::TcpStream;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
+
+const HEADER: &[u8] = b"SQLite format 3\0";
+const WAL: &[u8] = b"\x37\x7f\x06\x82 and some commits";
 
 /// A running session.
 struct Mover {
@@ -175,7 +189,10 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
         backup: ids[n].into(),
         path: path.into(),
     };
-    let search = |text: &str| Request::Search { pattern: text.into() };
+    let search = |text: &str| Request::Search {
+        pattern: text.into(),
+        partial: false,
+    };
     let diff = |path: &str| Request::Diff {
         from: ids[0].into(),
         to: ids[1].into(),
@@ -237,18 +254,18 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
 }
 
 fn database_is_listed_with_the_path_of_its_log(engine: EngineKind) {
-    const HEADER: &str = "SQLite format 3\0";
     let fixture = Fixture::with(engine);
     fixture.directory("source/db", 0o755);
     for (name, contents) in [
-        ("a", "A"),
-        ("a-wal", "log"),
+        ("a", &b"encrypted"[..]),
+        ("a-wal", WAL),
         ("b", HEADER),
-        ("b-journal", "log"),
+        ("b-journal", &[0; 512]),
         ("c", HEADER),
-        ("c-wal", ""),
-        ("diary", "no database, but a long text"),
-        ("diary-journal", "text"),
+        ("c-wal", b""),
+        ("diary", b"no database, but a long text"),
+        ("diary-journal", &[0; 512]),
+        ("diary-wal", b"text"),
     ] {
         fs::write(fixture.path("source/db").join(name), contents).unwrap();
     }
@@ -273,16 +290,241 @@ fn database_is_listed_with_the_path_of_its_log(engine: EngineKind) {
         (list("/db/b"), "db/b:db/b-journal"),
         (
             list("db"),
-            "db/a:db/a-wal db/a-wal: db/b:db/b-journal db/b-journal: db/c: db/c-wal: db/diary: db/diary-journal:",
+            "db/a:db/a-wal db/a-wal: db/b:db/b-journal db/b-journal: db/c: db/c-wal: db/diary: db/diary-journal: db/diary-wal:",
         ),
     ] {
         assert_eq!(ask(&mut stream, &[], &request), expected, "{request:?}");
     }
 }
 
+/// An open connection to a session.
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn open(mover: &Mover) -> Self {
+        let mut this = Self(BufReader::new(TcpStream::connect(&mover.address).unwrap()));
+        this.ask(&Request::Open {
+            token: "token".into(),
+        });
+        this
+    }
+
+    /// The entries of the answer, with the older side of a change first, and their data.
+    fn ask(&mut self, request: &Request) -> (Vec<File>, Vec<u8>) {
+        send(self.0.get_mut(), request).unwrap();
+        let (mut files, mut data) = (Vec::new(), Vec::new());
+        loop {
+            match receive::<Response>(&mut self.0).unwrap() {
+                Response::Done => return (files, data),
+                Response::File(file) | Response::Version(_, file) => files.push(file),
+                Response::Change(change) => files.extend(change.before.into_iter().chain(change.after)),
+                Response::Data(length) => {
+                    _ = self
+                        .0
+                        .by_ref()
+                        .take(length as u64)
+                        .read_to_end(&mut data)
+                        .unwrap()
+                }
+                other => panic!("{request:?}: {other:?}"),
+            }
+        }
+    }
+}
+
+fn version_includes_the_log_the_mode_and_the_target(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let path = |name: &str| fixture.path("source/sub").join(name);
+    fs::write(path("app.db"), HEADER).unwrap();
+    fs::write(path("app.db-wal"), WAL).unwrap();
+    std::os::unix::fs::symlink("old", path("link")).unwrap();
+    let from = fixture.back_up(0..1).remove(0).snapshot_id;
+
+    fs::write(path("app.db-wal"), [WAL, b", and a deletion"].concat()).unwrap();
+    fs::set_permissions(path("b"), fs::Permissions::from_mode(0o400)).unwrap();
+    fs::remove_file(path("link")).unwrap();
+    std::os::unix::fs::symlink("newer", path("link")).unwrap();
+    let to = fixture.back_up(1..2).remove(0).snapshot_id;
+
+    let mover = Mover::start(&fixture, session(3600));
+    let mut client = Client::open(&mover);
+    for name in ["app.db", "b", "link"] {
+        let (path, from, to) = (format!("sub/{name}"), from.clone(), to.clone());
+        for request in [
+            Request::Find { path: path.clone() },
+            Request::Search {
+                pattern: name.into(),
+                partial: false,
+            },
+            Request::Diff {
+                from: from.clone(),
+                to: to.clone(),
+                path: String::new(),
+            },
+            Request::Diff {
+                from,
+                to,
+                path: path.clone(),
+            },
+        ] {
+            let (mut files, _) = client.ask(&request);
+            files.retain(|file| file.path == path);
+            let [a, b] = &files[..] else {
+                panic!("{request:?}: {files:?}")
+            };
+            assert!(
+                !a.is_same_version(b, File::has_same_fingerprint),
+                "{request:?}: {files:?}"
+            );
+            if name == "link" && matches!(request, Request::Diff { .. }) {
+                assert_eq!(
+                    [a, b].map(|file| file.target.as_deref().unwrap()),
+                    ["old", "newer"]
+                );
+            }
+        }
+    }
+}
+
+/// A name of the characters that searches, shells, terminals and Unicode treat specially, and of bytes that are not UTF-8.
+fn odd_name() -> impl Strategy<Value = Vec<u8>> {
+    let parts = [
+        "a", "B", "t", "n", "x", " ", "\t", "\n", "\r", "\\", "*", "?", "[", "]", "{", "}", ",", "!", "-",
+        ".", "'", "\"", "$", "\x1b[2J", "\x7f", "\u{a0}", "\u{202e}", "\u{2028}", "\u{fffd}", "é",
+        "o\u{308}", "Σ", "日", "👩",
+    ];
+    let part = prop_oneof![
+        8 => select(parts.to_vec()).prop_map(|part| part.as_bytes().to_vec()),
+        1 => (0x80_u8..).prop_map(|byte| vec![byte]),
+    ];
+    let name = proptest::collection::vec(part, 1..6).prop_map(|parts| parts.concat());
+    name.prop_filter("a name", |name| name != b"." && name != b"..")
+}
+
+fn each_random_name_is_found_read_and_restored_as_it_is_shown(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    let seed = std::env::var_os("HOLDFAST_E2E_FULL");
+    let mut runner = if seed.is_some() {
+        TestRunner::default()
+    } else {
+        TestRunner::deterministic()
+    };
+    let names = proptest::collection::btree_set(odd_name(), 300);
+    let mut names = names.new_tree(&mut runner).unwrap().current();
+    // The exact name would win.
+    let shown: BTreeSet<_> = names
+        .iter()
+        .filter(|name| escape(name).as_bytes() != *name)
+        .map(escape)
+        .collect();
+    names.retain(|name| !shown.contains(&*String::from_utf8_lossy(name)));
+    // kopia stores each byte that is not UTF-8 as U+FFFD, and a backup refuses two names that then collide.
+    let mut stored = BTreeSet::new();
+    names.retain(|name| stored.insert(String::from_utf8_lossy(name).replace('\u{fffd}', "")));
+
+    let directory = Path::new(OsStr::from_bytes(b"odd \xff\n"));
+    fs::create_dir(fixture.path("source").join(directory)).unwrap();
+    for name in &names {
+        fs::write(
+            fixture
+                .path("source")
+                .join(directory)
+                .join(OsStr::from_bytes(name)),
+            name,
+        )
+        .unwrap();
+    }
+    let taken = fixture.back_up(0..1).remove(0);
+
+    let mover = Mover::start(&fixture, session(3600));
+    let mut client = Client::open(&mover);
+    let backup = taken.snapshot_id.clone();
+    let path = escape(directory.as_os_str().as_bytes());
+    let (listed, _) = client.ask(&Request::List {
+        backup: backup.clone(),
+        path,
+        recursive: false,
+    });
+    assert_eq!(listed.len(), names.len());
+
+    let name_of = |file: &File| file.bytes().rsplit(|byte| *byte == b'/').next().unwrap().to_vec();
+    for file in &listed {
+        // A keyboard produces the composed form.
+        let typed = composed(&file.shown()).into_owned();
+        assert!(!typed.contains(is_control), "{typed:?}");
+        for path in [typed.clone(), file.argument()] {
+            let (_, data) = client.ask(&Request::Read {
+                backup: backup.clone(),
+                path,
+            });
+            assert_eq!(data, name_of(file), "{typed}");
+        }
+        for (pattern, partial) in [
+            (typed.as_str(), false),
+            (typed.rsplit('/').next().unwrap(), false),
+            (&typed, true),
+        ] {
+            let (found, _) = client.ask(&Request::Search {
+                pattern: pattern.into(),
+                partial,
+            });
+            assert!(found.contains(file), "{pattern} {partial}");
+        }
+    }
+
+    let chosen: Vec<_> = listed.iter().step_by(5).collect();
+    let item = RestoreItem {
+        paths: chosen
+            .iter()
+            .map(|file| composed(&file.shown()).into_owned())
+            .collect(),
+        ..restore_item(&fixture, &taken, Existing::Replace)
+    };
+    fs::create_dir_all(fixture.path("target")).unwrap();
+    let run = fixture.run(Operation::Restore { item });
+    assert_eq!(run.class(), None, "{}", run.message);
+    let restored = fs::read_dir(fixture.path("target").join(directory)).unwrap();
+    let restored: BTreeSet<_> = restored
+        .map(|entry| fs::read(entry.unwrap().path()).unwrap())
+        .collect();
+    assert_eq!(restored, chosen.into_iter().map(name_of).collect());
+}
+
+fn exact_name_wins_and_an_ambiguous_one_finds_nothing(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    for name in ["a\tb", r"a\tb", "\u{c5}", "A\u{30a}"] {
+        fs::write(fixture.path("source").join(name), name).unwrap();
+    }
+    let id = fixture.back_up(0..1).remove(0).snapshot_id;
+    let mover = Mover::start(&fixture, session(3600));
+    let Client(mut stream) = Client::open(&mover);
+
+    for (typed, expected) in [
+        (r"a\tb", r"a\tb:a\tb"),
+        (r"a\\tb", r"a\tb:a\tb"),
+        ("\u{c5}", "\u{c5}:\u{c5}"),
+        ("\u{212b}", "missing None"),
+    ] {
+        assert_eq!(
+            ask(
+                &mut stream,
+                &[],
+                &Request::Read {
+                    backup: id.clone(),
+                    path: typed.into()
+                }
+            ),
+            expected
+        );
+    }
+}
+
 crate::support::on_both_engines! {
     |engine| engine;
     database_is_listed_with_the_path_of_its_log, "needs kopia";
+    version_includes_the_log_the_mode_and_the_target, "needs kopia";
+    each_random_name_is_found_read_and_restored_as_it_is_shown, "needs kopia";
+    exact_name_wins_and_an_ambiguous_one_finds_nothing, "slow, needs kopia";
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use holdfast_protocol::browse::{Backup, Change, File, Kind};
+use holdfast_protocol::browse::{Backup, Change, File};
 
 use super::protocol::{Client, Depth, Missing, path_of};
 
@@ -27,22 +27,22 @@ pub async fn diff(
     path: &str,
     evidence: Evidence,
 ) -> Result<Vec<Change>> {
-    let key = |file: &File| (file.path.clone(), file.raw_path.clone());
+    let same_contents: fn(&File, &File) -> bool = match evidence {
+        Evidence::Fingerprint => File::has_same_fingerprint,
+        Evidence::SizeAndTime => |a, b| (a.size, a.modified, &a.target) == (b.size, b.modified, &b.target),
+    };
     let listed = older_client.list(older, path, Depth::Recursive).await;
     let is_in_older = listed.is_ok();
     let files = or_empty(listed)?.into_iter();
-    let mut before: BTreeMap<_, _> = files.map(|file| (key(&file), file)).collect();
+    let mut before: BTreeMap<_, _> = files.map(|file| (file.bytes().to_vec(), file)).collect();
 
     let mut changes = Vec::new();
     let compare = |after: &File| {
-        let before = before.remove(&key(after));
-        if before
-            .as_ref()
-            .is_none_or(|before| !is_unchanged(before, after, evidence))
-        {
-            let after = Some(after.clone());
-            changes.push(Change { before, after });
-        }
+        changes.extend(Change::between(
+            before.remove(after.bytes()),
+            Some(after.clone()),
+            same_contents,
+        ));
         false
     };
     let listed = newer_client
@@ -63,14 +63,4 @@ fn or_empty(listed: Result<Vec<File>>) -> Result<Vec<File>> {
         Err(error) if error.is::<Missing>() => Ok(Vec::new()),
         listed => listed,
     }
-}
-
-/// A change inside a directory is not a change of the directory itself.
-fn is_unchanged(a: &File, b: &File, evidence: Evidence) -> bool {
-    let has_same_contents = match evidence {
-        Evidence::Fingerprint => a.fingerprint == b.fingerprint,
-        Evidence::SizeAndTime => (a.size, a.modified, &a.target) == (b.size, b.modified, &b.target),
-    };
-    (a.kind, a.mode, a.uid, a.gid) == (b.kind, b.mode, b.uid, b.gid)
-        && (a.kind == Kind::Directory || has_same_contents)
 }

@@ -14,6 +14,7 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_protocol::browse::{File, Kind};
+use holdfast_protocol::text::is_shown_as;
 
 use super::protocol::Sink;
 
@@ -25,7 +26,9 @@ const KEPT_MODE_BITS: u32 = 0o755;
 
 /// A download in progress. Dropping it removes an incomplete file.
 pub struct Download {
-    destination: PathBuf,
+    pub destination: PathBuf,
+    /// Whether the destination has the name that the user typed for the first entry, and gets its real name instead.
+    pub keeps_name: bool,
     /// The backup's path of the first entry, which becomes the destination.
     top: Option<PathBuf>,
     /// The directories that this download created, by local path.
@@ -64,6 +67,7 @@ impl Download {
     pub fn new(destination: PathBuf) -> Self {
         Self {
             destination,
+            keeps_name: false,
             top: None,
             directories: BTreeMap::new(),
             current: None,
@@ -92,6 +96,12 @@ impl Download {
             .as_deref()
             .map_or_else(|| PathBuf::from(&file.path), path_from);
         let Some(top) = &self.top else {
+            if let (true, Some(real), Some(typed)) =
+                (self.keeps_name, remote.file_name(), self.destination.file_name())
+                && is_shown_as(real.as_encoded_bytes(), &typed.to_string_lossy())
+            {
+                self.destination.set_file_name(real);
+            }
             self.top = Some(remote);
             return Ok(self.destination.clone());
         };

@@ -135,18 +135,18 @@ impl Client {
         self.versions(Request::Find { path }).await
     }
 
-    /// The versions of every entry that matches a path, a file name or a glob, sorted by path and then by time.
-    pub async fn search(&mut self, pattern: &str) -> Result<Versions> {
-        // A plain path needs only the directories that lead to it.
-        if pattern.contains('/') && !pattern.contains(['*', '?', '[', '{']) {
+    /// The versions of every entry that a `Pattern` with these fields matches, sorted by path and then by time.
+    pub async fn search(&mut self, pattern: &str, partial: bool) -> Result<Versions> {
+        // A whole path needs only the directories that lead to it.
+        if !partial && pattern.contains('/') && !pattern.contains(['*', '?', '[', '{']) {
             return self.find(pattern).await;
         }
 
         let pattern = pattern.to_owned();
-        let mut versions = self.versions(Request::Search { pattern }).await?;
+        let mut versions = self.versions(Request::Search { pattern, partial }).await?;
         versions
             .found
-            .sort_by_cached_key(|(backup, file)| (file.path.clone(), backup.started));
+            .sort_by_cached_key(|(backup, file)| (file.bytes().to_vec(), backup.started));
         Ok(versions)
     }
 
@@ -248,6 +248,5 @@ impl Client {
 
 /// The path that changed.
 pub fn path_of(change: &Change) -> &str {
-    let file = change.after.as_ref().or(change.before.as_ref());
-    file.map_or("", |file| file.path.as_str())
+    change.file().map_or("", |file| file.path.as_str())
 }

@@ -26,7 +26,7 @@ use crate::backups::selection::{SelectedBackup, Selection, names, parse_at};
 use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure, is_forbidden};
-use crate::client::text::printable;
+use crate::client::text::{escape, printable, some_of, typable};
 use crate::terminal::choose::{self, Access, Request, Scans};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::style::bytes;
@@ -100,6 +100,7 @@ pub struct FindArgs {
     #[command(flatten)]
     common: Common,
     /// A name to look for in every directory, or a path from the volume's root. Both can have wildcards, such as '*.jpg'.
+    /// If no whole name matches, a part of a name does, in either case.
     path: String,
     /// Output format. The table has one row for each version; the others have one for each backup.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -187,18 +188,27 @@ impl OpenSession {
             return Ok(());
         };
 
+        let log = typable(&log);
         let suffix = log.rsplit('-').next().unwrap_or_default();
+        let named = format!("{}-{suffix}", copy.display());
+        // Only a download into a directory can give a file a name that cannot be typed.
+        let is_typable = typable(&named) == named && copy.to_str().is_some();
+        let destination = if is_typable {
+            named
+        } else {
+            copy.with_file_name(".").display().to_string()
+        };
         let selection = &self.source.selection;
         let command = Command::new("download")
             .arg(&selection.source)
             .arg(format!("/{log}"))
-            .arg(format!("{}-{suffix}", copy.display()))
+            .arg(destination)
             .options("--pvc", &selection.pvc)
             .options("--repository", &selection.repository)
             .options("--at", selection.at)
             .namespace(&connection.namespace);
         transcript::warn(&format!(
-            "the backup also has the log {log:?}. Without it, this database can lack commits or be corrupt. Before you open \
+            "the backup also has the log \"{log}\". Without it, this database can lack commits or be corrupt. Before you open \
              the database, put the log beside it:\n    {}",
             printable(&command.to_string())
         ));
@@ -218,12 +228,12 @@ async fn read(client: &mut Client, backup: &Backup, path: &mut String, sink: &mu
         return Err(error);
     }
 
-    let versions = client.search(&render::escape(path)).await?;
+    let versions = client.search(&render::literal(path), false).await?;
     let Some(found) = only_path(path, &versions.found)? else {
         return Err(error);
     };
 
-    note!("Using {found:?}.");
+    note!("Using \"{}\".", typable(&found));
     *path = found;
     client.read(backup, path, sink).await
 }
@@ -231,14 +241,18 @@ async fn read(client: &mut Client, backup: &Backup, path: &mut String, sink: &mu
 /// The path of the versions that a search for `name` found, if it found any. Fails if they have several paths.
 fn only_path(name: &str, found: &[(Backup, File)]) -> Result<Option<String>> {
     const MAX_SHOWN: usize = 8;
-    let paths: BTreeSet<&str> = found.iter().map(|(_, file)| file.path.as_str()).collect();
+    let paths: BTreeSet<_> = found
+        .iter()
+        .map(|(_, file)| format!("\"{}\"", file.shown()))
+        .collect();
     ensure!(
         paths.len() <= 1,
-        "{} paths have the name {name:?}. Choose one, such as: {:?}",
+        "{} paths have the name \"{}\". Choose one: {}",
         paths.len(),
-        paths.iter().take(MAX_SHOWN).collect::<Vec<_>>()
+        typable(name),
+        some_of(&paths.into_iter().collect::<Vec<_>>(), MAX_SHOWN)
     );
-    Ok(paths.first().map(|path| (*path).to_owned()))
+    Ok(found.first().map(|(_, file)| file.argument()))
 }
 
 /// The error for a backup that does not exist. It names the oldest backup.
@@ -321,11 +335,11 @@ struct Cat {
 
 impl Sink for Cat {
     fn begin(&mut self, file: &File) -> Result<()> {
-        let path = &file.path;
+        let path = file.shown();
         let kind = render::kind(file);
         ensure!(
             file.kind == Kind::File,
-            "{path:?} has the type {kind}, not file: use `ls` or `download`"
+            "\"{path}\" has the type {kind}, not file: use `ls` or `download`"
         );
         Ok(())
     }
@@ -379,7 +393,8 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
     let mut opened = OpenSession::new(connection, &args.common, &command).await?;
     let backup = opened.backup(connection).await?;
     spinner::describe(format!("Downloading to {shown}."));
-    let mut sink = Download::new(destination.clone());
+    let mut sink = Download::new(destination);
+    sink.keeps_name = args.destination.is_dir();
 
     let mut path = args.path.clone();
     let result = tokio::select! {
@@ -387,6 +402,8 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
         _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
     };
 
+    let destination = sink.destination.clone();
+    let shown = escape(destination.as_os_str().as_encoded_bytes());
     let written = explain_missing_path(connection, &args.common.backup, &path, result)
         .await
         .and_then(|()| sink.finish());
@@ -430,8 +447,13 @@ async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Ve
     newest.backup.at = None;
     let mut opened = OpenSession::new(connection, &newest, &command).await?;
     let repository = args.backup.repository.clone();
-    let mut versions =
-        search_history(connection, &mut opened.client, &opened.source, repository, path).await?;
+    let mut versions = Versions::default();
+    for partial in [false, true] {
+        if versions.found.is_empty() && versions.unreadable.is_empty() {
+            let (client, source) = (&mut opened.client, &opened.source);
+            versions = search_history(connection, client, source, repository.clone(), path, partial).await?;
+        }
+    }
 
     if let Some(at) = args.backup.at {
         versions.found.retain(|(backup, _)| backup.started <= at);
@@ -448,8 +470,9 @@ pub async fn search_history(
     source: &SelectedBackup,
     repository: Option<String>,
     pattern: &str,
+    partial: bool,
 ) -> Result<Versions> {
-    let mut versions = client.search(pattern).await?;
+    let mut versions = client.search(pattern, partial).await?;
 
     for entry in other_sources(connection, source, repository)
         .await
@@ -459,7 +482,7 @@ pub async fn search_history(
         let search = async {
             let other = Selection::named(&entry.argument()).resolve(connection).await?;
             let mut opened = OpenSession::open(connection, other, FORMER_REPOSITORY_TIMEOUT).await?;
-            opened.client.search(pattern).await
+            opened.client.search(pattern, partial).await
         };
         match Box::pin(search).await {
             Ok(other) => {
@@ -472,7 +495,7 @@ pub async fn search_history(
 
     versions
         .found
-        .sort_by_key(|(backup, file)| (file.path.clone(), backup.started));
+        .sort_by_cached_key(|(backup, file)| (file.bytes().to_vec(), backup.started));
     versions.unreadable.sort_by_key(|(backup, _)| backup.started);
     Ok(versions)
 }
@@ -568,9 +591,9 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     }
     ensure!(
         !found.is_empty(),
-        "found no backup that has {:?}. Paths are relative to the volume's root, not to the container's. To search every \
-         directory, give only a name, or a pattern such as '*report*'",
-        args.path
+        "found no backup that has \"{}\". Paths are relative to the volume's root, not to the container's. To search every \
+         directory, give only a name or a part of it",
+        typable(&args.path)
     );
     Ok(text)
 }

@@ -6,8 +6,8 @@ use holdfast_protocol::browse::{Backup, Change, File, Kind};
 use holdfast_protocol::work::short_id;
 use serde_json::{Value, json};
 
-use crate::backups::browse::protocol::path_of;
 use crate::backups::selection::Names;
+use crate::client::text::{escape, typable};
 use crate::terminal::output::{Column, Output, cell, fitted_table, table};
 use crate::terminal::style::bytes;
 
@@ -28,11 +28,20 @@ fn size(file: &File) -> String {
     cell((file.kind == Kind::File).then(|| bytes(file.size)))
 }
 
+/// What distinguishes two versions: the target of a link, or the size of a file and of its log.
+fn contents(file: &File) -> String {
+    match (&file.target, &file.log_file) {
+        (Some(target), _) => format!("-> {}", escape(target)),
+        (None, Some(log)) => format!("{} + {} log", size(file), size(log)),
+        (None, None) => size(file),
+    }
+}
+
 fn kind_name(file: &File) -> String {
     kind(file).to_owned()
 }
 
-fn permissions(file: &File) -> String {
+pub fn permissions(file: &File) -> String {
     format!("{:04o} {}:{}", file.mode, file.uid, file.gid)
 }
 
@@ -40,17 +49,18 @@ fn modified(file: &File) -> String {
     cell(file.modified.map(|time| format!("{time:.0}")))
 }
 
-fn suffix(file: &File) -> &'static str {
-    if file.kind == Kind::Directory { "/" } else { "" }
+fn path(file: &File) -> String {
+    file.shown() + if file.kind == Kind::Directory { "/" } else { "" }
 }
 
 /// The error for a path that a backup lacks. `find` returns the command that searches for a pattern.
 pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn(&str) -> Command) -> String {
+    let path = &typable(path);
     let Some(Backup { id, started }) = newest else {
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
         return format!(
-            "found no backup that has {path:?}. Paths are relative to the volume's root: search for similar names with `{}`",
-            find(&format!("*{}*", escape(name)))
+            "found no backup that has \"{path}\". Paths are relative to the volume's root: search for similar names with `{}`",
+            find(&format!("*{}*", literal(name)))
         );
     };
 
@@ -59,14 +69,14 @@ pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn
         .cloned()
         .unwrap_or_else(|| format!("--at {started:.0}"));
     format!(
-        "{path:?} is not in this backup. The newest backup that has it is of {started:.0}: select it with {argument}, \
+        "\"{path}\" is not in this backup. The newest backup that has it is of {started:.0}: select it with {argument}, \
          or list all versions with `{}`",
         find(path)
     )
 }
 
 /// The pattern for `find` that matches this name, even if the name has wildcards or backslashes.
-pub fn escape(name: &str) -> String {
+pub fn literal(name: &str) -> String {
     globset::escape(name).replace('\\', r"\\")
 }
 
@@ -115,8 +125,8 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
             size(file),
             modified(file),
             match &file.target {
-                Some(target) => format!("{} -> {target}", file.path),
-                None => format!("{}{}", file.path, suffix(file)),
+                Some(target) => format!("{} -> {}", file.shown(), escape(target)),
+                None => path(file),
             },
         ]
     });
@@ -132,16 +142,12 @@ pub struct Version {
 }
 
 impl Version {
-    /// Whether both backups have the same file with the same contents.
-    fn is_same(&self, other: &Self) -> bool {
-        self.pvc == other.pvc
-            && self.file.path == other.file.path
-            && self.file.kind == other.file.kind
-            && self.file.fingerprint == other.file.fingerprint
+    fn has_same_path(&self, other: &Self) -> bool {
+        self.pvc == other.pvc && self.file.bytes() == other.file.bytes()
     }
 }
 
-/// The output of `find`. The table shows only the newest of consecutive backups with the same contents.
+/// The output of `find`. The table shows only the newest of consecutive backups with the same version.
 pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<String> {
     if output.is_structured() {
         let all: Vec<Value> = found
@@ -154,6 +160,9 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
     }
 
     let wide = output == Output::Wide;
+    let has_new_mode = |pair: &[Version]| {
+        pair[0].has_same_path(&pair[1]) && permissions(&pair[0].file) != permissions(&pair[1].file)
+    };
     let columns = [
         Column::new("BACKUP"),
         Column::new("PVC").shown_if(found.iter().any(|version| version.pvc.is_some())),
@@ -161,12 +170,15 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
         Column::new("BACKUPS").shown_if(!wide),
         Column::new("TYPE").shown_if(wide),
         Column::new("SIZE"),
+        Column::new("MODE").shown_if(wide || found.windows(2).any(has_new_mode)),
         Column::new("MODIFIED").shown_if(wide),
         Column::new("FINGERPRINT").shown_if(wide),
         Column::new("PATH"),
     ];
 
-    let runs = found.chunk_by(|a, b| !wide && a.is_same(b));
+    let runs = found.chunk_by(|a, b| {
+        !wide && a.has_same_path(b) && a.file.is_same_version(&b.file, File::has_same_fingerprint)
+    });
     let rows = runs.filter_map(|run| {
         let Version { pvc, backup, file } = run.last()?;
         Some([
@@ -175,10 +187,11 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
             format!("{:.0}", backup.started),
             run.len().to_string(),
             kind(file).to_owned(),
-            size(file),
+            contents(file),
+            permissions(file),
             modified(file),
             file.fingerprint.clone(),
-            format!("{}{}", file.path, suffix(file)),
+            path(file),
         ])
     });
     Ok(fitted_table(columns, &["BACKUPS", "SIZE"], wide, rows))
@@ -186,23 +199,25 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
 
 /// The type of a change, the property before and after it, and the path.
 pub fn change_row(change: &Change) -> [String; 4] {
+    let fingerprints =
+        |file: &File| [Some(file), file.log_file.as_deref()].map(|file| Some(file?.fingerprint.clone()));
     let before = change.before.as_ref();
     let after = change.after.as_ref();
     let (what, show) = match (before, after) {
         (None, _) => ("added", size as Property),
         (_, None) => ("removed", size as Property),
         (Some(a), Some(b)) if a.kind != b.kind => ("type", kind_name as Property),
-        (Some(a), Some(b)) if a.kind == Kind::Directory || a.fingerprint == b.fingerprint => {
+        (Some(a), Some(b)) if a.kind == Kind::Directory || fingerprints(a) == fingerprints(b) => {
             ("permissions", permissions as Property)
         }
-        (Some(_), Some(_)) => ("modified", size as Property),
+        (Some(_), Some(_)) => ("modified", contents as Property),
     };
 
     [
         what.to_owned(),
         cell(before.map(show)),
         cell(after.map(show)),
-        format!("{}{}", path_of(change), after.or(before).map_or("", suffix)),
+        change.file().map(path).unwrap_or_default(),
     ]
 }
 

@@ -25,6 +25,7 @@ fn file(path: &str, kind: Kind, contents: &str) -> File {
         size: contents.len() as u64,
         target: (kind == Kind::Symlink).then(|| contents.to_owned()),
         log: None,
+        log_file: None,
         mode: 0o4777,
         uid: 0,
         gid: 0,

@@ -15,7 +15,7 @@ use crate::client::failure;
 use crate::client::patch::RequestMode;
 use crate::diagnosis;
 use crate::terminal::namespaces::ROOT_CONSEQUENCES;
-use crate::terminal::prompt;
+use crate::terminal::{prompt, transcript};
 
 /// Whether the backups may run as root, as decided by [`obtain_consent`].
 #[derive(Debug, PartialEq, Eq)]
@@ -101,9 +101,14 @@ pub async fn obtain_consent(
         }
     }
 
+    // The console has a button instead of the flag.
+    if transcript::is_recording() {
+        transcript::update(|transcript| transcript.may_avoid_root = !is_explicit);
+        alternative = "";
+    }
     bail!(
         "{problem}. Nothing was changed. Have an administrator allow root (also in Git, if you use GitOps), and \
-         repeat the command:\n    {}{alternative}",
+         try again:\n    {}{alternative}",
         allow_root_command(namespace)
     )
 }

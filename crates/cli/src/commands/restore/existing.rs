@@ -15,7 +15,7 @@ use crate::backups::selection::SelectedBackup;
 use crate::backups::{catalog, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::client::text::printable;
+use crate::client::text::{printable, typable};
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, restore_check};
@@ -199,7 +199,7 @@ impl ExistingPvc<'_> {
         let part = match self.args.path.as_slice() {
             [] if is_block(&self.pvc) => "the disk image".to_owned(),
             [] => "all files".to_owned(),
-            paths => paths.join(", "),
+            paths => typable(&paths.join(", ")),
         };
 
         tell!(

@@ -92,6 +92,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         planned.check_newest_backup(&args.backup.source)?;
     }
 
+    // In the console, the command then ends at its question.
+    transcript::update(|transcript| transcript.review = (!args.yes).then(Vec::new));
     planned.describe();
     planned.suggest_single_files(&args.user);
 

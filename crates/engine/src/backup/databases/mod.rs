@@ -16,7 +16,7 @@ pub(crate) use locks::has_connection;
 
 use super::sample::{PAGE, checksum, open};
 use super::survey::{Survey, display};
-use crate::database_logs::{SQLITE_HEADER, WAL_SUFFIX, is_wal, with_suffix};
+use crate::database_logs::{SQLITE_HEADER, Start, WAL_SUFFIX, is_wal, with_suffix};
 use crate::{BackupRequest, EngineError, SnapshotInfo};
 use candidates::Candidate;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
@@ -164,8 +164,12 @@ fn has_pages(file: &Metadata) -> bool {
     file.len().is_multiple_of(PAGE)
 }
 
-pub(crate) fn is_sqlite(path: &Path) -> bool {
-    first_bytes(path, SQLITE_HEADER.len() as u64).is_ok_and(|start| start == SQLITE_HEADER)
+fn is_sqlite(path: &Path) -> bool {
+    local_start(path).is_some_and(|start| start == SQLITE_HEADER)
+}
+
+pub(crate) fn local_start(path: &Path) -> Start {
+    first_bytes(path, SQLITE_HEADER.len() as u64).ok()
 }
 
 /// Whether the file lists the files of LevelDB, RocksDB or Redis's AOF. These only grow until the list changes.

@@ -312,7 +312,7 @@ impl Checks<'_> {
 
         let problem = format!(
             "spec.options.enableFileDeletion would change the file server's snapshots in the target's /{}",
-            path.display()
+            crate::files::shown(path)
         );
         let remedy =
             "Hide that directory on the server, or name the other paths with --path (spec.selection)";
@@ -337,7 +337,7 @@ impl Checks<'_> {
         let remedy = format!(
             "Name the other files with --path (spec.selection), and read this one with \
              `kubectl holdfast cat SOURCE PATH`: /{}",
-            path.display()
+            crate::files::shown(path)
         );
         Err(PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy))
     }

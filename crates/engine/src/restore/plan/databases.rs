@@ -6,9 +6,9 @@
 //! process would keep using the index of the old log.
 
 use super::{Request, Stage};
-use crate::backup::databases::{has_connection, is_sqlite};
-use crate::database_logs::{database_name, find_file, has_sqlite_header, is_wal};
-use crate::files::Entry;
+use crate::backup::databases::{has_connection, local_start};
+use crate::database_logs::{database_name, find_file, is_log, start_of};
+use crate::files::{Entry, shown};
 use crate::restore::download::Downloader;
 use crate::restore::local::{LocalFile, has_size, has_time};
 use crate::restore::target::Handle;
@@ -118,14 +118,21 @@ impl Directory<'_> {
         Ok(found.filter(|found| found.is_file()).map(|found| found.len()))
     }
 
+    /// Whether the file `log` is one in the backup or in the target.
     fn is_log_of(&self, log: &OsStr, database: &OsStr) -> Result<bool, EngineError> {
-        if is_wal(log) {
+        let source = &*self.request.source;
+        let database = || match find_file(self.entries, database) {
+            Some(entry) => start_of(source, entry),
+            None => Ok(Some(
+                local_start(&self.handle.child(database)).unwrap_or_default(),
+            )),
+        };
+
+        if self.size(log)?.is_some() && is_log(log, local_start(&self.handle.child(log)), database)? {
             return Ok(true);
         }
-        match find_file(self.entries, database) {
-            Some(entry) => has_sqlite_header(&*self.request.source, entry),
-            None => Ok(is_sqlite(&self.handle.child(database))),
-        }
+        find_file(self.entries, log)
+            .map_or(Ok(false), |entry| is_log(log, start_of(source, entry)?, database))
     }
 
     /// Whether the target already has an identical copy of the backup's `file`. `None` means that the backup has no such file.
@@ -175,7 +182,7 @@ impl Directory<'_> {
     }
 
     fn shown(&self, name: &OsStr) -> String {
-        format!("/{}", self.path.join(name).display())
+        format!("/{}", shown(&self.path.join(name)))
     }
 }
 

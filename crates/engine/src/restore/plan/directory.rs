@@ -554,7 +554,7 @@ fn entry_in_the_way(path: &Path, existing: Existing) -> PlanError {
 
     let problem = format!(
         "/{} in the target volume differs from the backup, and this restore can neither keep nor replace it",
-        path.display()
+        crate::files::shown(path)
     );
     PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy)
 }

@@ -54,5 +54,7 @@ fn file_bytes(found: &Metadata) -> u64 {
 
 /// The path as its owner would recognize it in any script, with unprintable characters escaped.
 fn example(path: &Path) -> String {
-    survey::end_of(path.to_string_lossy().escape_debug().to_string())
+    survey::end_of(holdfast_protocol::text::escape(
+        path.as_os_str().as_encoded_bytes(),
+    ))
 }

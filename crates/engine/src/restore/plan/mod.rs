@@ -140,9 +140,9 @@ impl<'a> RestorePlan<'a> {
     ) -> Result<Self, PlanError> {
         options.check_deletion(layout.coverage)?;
         let request = Request {
+            selection: Selection::parse(&options.paths)?.resolve(&*source, snapshot)?,
             source,
             layout,
-            selection: Selection::parse(&options.paths)?,
             to: to.to_owned(),
             options: options.clone(),
             volume: Volume::at(to),

@@ -218,7 +218,7 @@ impl Writer<'_> {
         super::target::unless_absent(removed).map(drop).map_err(|cause| {
             let context = format!(
                 "cannot delete {} from the target",
-                self.request.to.join(path).display()
+                crate::files::shown(&self.request.to.join(path))
             );
             let advice = "Delete it yourself, or set spec.mover.privilegedMode";
             EngineError::new(ErrorClass::TargetUnwritable, context, cause, advice)
@@ -437,7 +437,7 @@ impl Writer<'_> {
 
     fn report(&self, path: &Path, unrestored: Vec<Attribute>) {
         for attribute in unrestored {
-            let path = path.display().to_string();
+            let path = crate::files::shown(path);
             self.mismatches.lock().push(Mismatch { path, attribute });
         }
     }

@@ -87,7 +87,7 @@ fn policies_use_the_names_of_the_source() -> Result<()> {
 #[test]
 #[ignore = "needs helm"]
 fn quota_webhook_fails_closed_and_never_sees_restores_or_deletions() -> Result<()> {
-    let objects = chart()?.render(&["quota.enforcement=true"])?;
+    let objects = chart()?.render(&["quota.enforcement=true", "deletions.audit=false"])?;
     let webhooks = &of_kind(&objects, "ValidatingWebhookConfiguration")[0]["webhooks"];
     assert_eq!(webhooks[0]["failurePolicy"], "Fail");
     for webhook in webhooks.as_array().context("no webhooks")? {

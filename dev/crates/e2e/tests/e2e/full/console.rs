@@ -2,6 +2,9 @@
 //!
 //! If `HOLDFAST_E2E_SCREENSHOTS` names a directory, each page is saved there in light and dark mode, and as on a phone.
 
+mod failures;
+mod versions;
+
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -251,8 +254,9 @@ async fn rescue_a_file(browser: &Browser, scenario: &Scenario, home: &str, downl
         .await?;
     browser.choose(DATA_PVC, "2 backups").await?;
     browser.choose("Browse files", "notes/").await?;
-    browser.press("//input[@type='search']", &format!("*.html{ENTER}"))?;
-    browser.shows(HOSTILE).await?;
+    browser.press("//input[@type='search']", &format!("*.HTML{ENTER}"))?;
+    browser.shows("No name in this backup matches").await?;
+    browser.choose("Search all backups", HOSTILE).await?;
     browser.inspect("find")?;
     browser.choose(HOSTILE, "1 version").await?;
     browser.choose(DATA_PVC, "2 backups").await?;
