@@ -226,6 +226,12 @@ pub fn shown(path: &Path) -> String {
     .into_owned()
 }
 
+/// A path that a user has typed or is to type. Unlike [`shown`], it is whole, and is not escaped twice.
+#[must_use]
+pub fn typable(path: &Path) -> String {
+    text::typable(path.as_os_str().as_encoded_bytes())
+}
+
 /// The entry that a user means by the name `typed`: the one with exactly that name, or else the only one that is shown
 /// like it.
 #[must_use]

@@ -1,6 +1,6 @@
 //! The files and directories of a snapshot that a restore or a check is limited to.
 
-use crate::files::{Reader, real_path, shown};
+use crate::files::{Reader, real_path, typable};
 use crate::{EngineError, ErrorClass, SnapshotInfo, outage};
 use std::path::{Component, Path, PathBuf};
 
@@ -11,7 +11,7 @@ pub(crate) fn rejected(path: &Path, why: &str, remedy: &str) -> EngineError {
     EngineError::explained(
         ErrorClass::Failed,
         "cannot restore spec.selection.paths",
-        format!("\"{}\" {why}", shown(path)),
+        format!("\"{}\" {why}", typable(path)),
         remedy,
     )
 }

@@ -304,8 +304,14 @@ impl Marker {
 
     /// Whether `restore` would find files that this unfinished restore may have written.
     pub(crate) fn affects(&self, restore: &Self) -> bool {
-        let mut selected = restore.paths.iter();
-        selected.any(|path| self.overlaps(path) && self.root.join(path).symlink_metadata().is_ok())
+        // A name that is not UTF-8 is escaped here, and cannot be looked up.
+        let may_exist = |path: &Path| {
+            self.root.join(path).symlink_metadata().is_ok() || path.to_string_lossy().contains("\\x")
+        };
+        restore
+            .paths
+            .iter()
+            .any(|path| self.overlaps(path) && may_exist(path))
     }
 
     /// Whether this restore writes every file that `other` may have written. Another snapshot can lack some of them.

@@ -136,7 +136,7 @@ fn omitted(info: &SnapshotInfo) -> Option<String> {
         .chain(info.tags.get(TAG_OMITTED).cloned())
         .collect();
 
-    let mut text = parts.join("; ").replace(char::is_control, " ");
+    let mut text = holdfast_protocol::text::printable(&parts.join("; "));
     text.truncate(text.ceil_char_boundary(OMITTED_LENGTH));
     (!text.is_empty()).then_some(text)
 }

@@ -198,12 +198,10 @@ impl File {
         escape(self.bytes())
     }
 
-    /// The path for a request. It has each exact name that is UTF-8, because another entry could have the shown one.
+    /// The path for a request.
     #[must_use]
     pub fn argument(&self) -> String {
-        let names = self.bytes().split(|byte| *byte == b'/');
-        let names = names.map(|name| str::from_utf8(name).map_or_else(|_| escape(name), str::to_owned));
-        names.collect::<Vec<_>>().join("/")
+        crate::text::exact(self.bytes())
     }
 
     /// Whether a restore of either gives the same type, owner, mode, contents and log. `same_contents` compares two files,

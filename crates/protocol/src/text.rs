@@ -86,6 +86,27 @@ pub fn escape(path: impl AsRef<[u8]>) -> String {
     names.collect::<Vec<_>>().join("/")
 }
 
+/// A path in a form that selects the same file, also if it is escaped already. Only the names that need it are escaped.
+pub fn typable(path: impl AsRef<[u8]>) -> String {
+    escape_unless(path.as_ref(), |name| !name.contains(is_control))
+}
+
+/// The path for a request. It has each exact name that is UTF-8, because another entry could have the shown one.
+#[must_use]
+pub fn exact(path: &[u8]) -> String {
+    escape_unless(path, |_| true)
+}
+
+fn escape_unless(path: &[u8], is_kept: fn(&str) -> bool) -> String {
+    let names = path
+        .split(|byte| *byte == b'/')
+        .map(|name| match str::from_utf8(name) {
+            Ok(name) if is_kept(name) => name.to_owned(),
+            Ok(_) | Err(_) => escape(name),
+        });
+    names.collect::<Vec<_>>().join("/")
+}
+
 /// Whether a name can be typed in only one way.
 #[must_use]
 pub fn is_plain(name: &[u8]) -> bool {
@@ -135,6 +156,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn path_with_an_escaped_name_is_not_escaped_twice() {
+        assert_eq!(typable(exact(b"caf\xe9/a\tb")), r"caf\xe9/a\tb");
+    }
+
+    #[test]
     fn different_names_look_different() {
         let cases: &[(&[u8], &str)] = &[
             (b"a b.txt", "a b.txt"),
@@ -147,6 +173,7 @@ mod tests {
         ];
         for (name, shown) in cases {
             assert_eq!(escape(name), *shown);
+            assert_eq!(typable(shown), *shown);
         }
     }
 }

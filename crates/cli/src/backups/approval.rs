@@ -88,7 +88,8 @@ impl Approvals {
             let time = match status.acknowledgement {
                 _ if status.invalid_acknowledgement.as_deref() == Some(value) => return None,
                 Some(record) if record.value == value => record.max_deletion_timestamp,
-                Some(_) | None => ack::parse(value)?,
+                // The operator may reject a future time.
+                Some(_) | None => ack::parse(value).filter(|time| *time <= crate::client::clock::now())?,
             };
             Some((view.key.clone(), time))
         });

@@ -1,16 +1,6 @@
 //! Shortens text, and makes text that a tenant controls safe for a terminal or a shell.
 
-pub use holdfast_protocol::text::{escape, is_control, printable, some_of};
-
-/// A path that is exact or that a user has typed, in a form that selects the same file. It is escaped only if it has a
-/// control character, because it may be escaped already.
-pub fn typable(path: &str) -> String {
-    if path.contains(is_control) {
-        escape(path)
-    } else {
-        path.to_owned()
-    }
-}
+pub use holdfast_protocol::text::{escape, is_control, printable, some_of, typable};
 
 /// Returns `text` if a shell reads it as one literal word and kubectl does not read it as a flag.
 pub fn word(text: &str) -> Option<&str> {

@@ -77,7 +77,7 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
     environment.add_filter("bytes", |number: i128| style::bytes(number));
     environment.add_filter("duration", holdfast_core::units::duration);
     environment.add_filter("shell", |word: &str| quote(&typable(word)));
-    environment.add_filter("typable", typable);
+    environment.add_filter("typable", |path: &str| typable(path));
     environment.add_filter("time", |text: String| {
         text.parse::<Timestamp>()
             .map_or(text, |time| time.strftime("%Y-%m-%d %H:%M:%SZ").to_string())
@@ -94,9 +94,9 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
     Ok(environment)
 }
 
-/// Whether the character can disguise a text, such as the contents of a file.
+/// Whether the character can disguise a text, such as the contents of a file. Ordinary Hebrew and Arabic have direction marks.
 pub fn is_deceptive(c: char) -> bool {
-    is_control(c) && c != '\n' && c != '\t'
+    is_control(c) && !matches!(c, '\n' | '\t' | '\u{200e}' | '\u{200f}' | '\u{61c}')
 }
 
 /// Renders a page. `shared` is the object with the values that the layout needs.

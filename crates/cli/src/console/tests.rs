@@ -846,7 +846,7 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
 
     let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
     let browser = Browser { console, env };
-    let cause = "The schedule <code>wiki</code> was deleted, and has <code>onScheduleDelete: Delete</code>.";
+    let cause = "The schedule has <code>onScheduleDelete: Delete</code>.";
 
     let overview = browser.get("?ns=shop").await;
     for expected in [

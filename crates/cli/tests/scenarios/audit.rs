@@ -182,6 +182,35 @@ async fn prune_names_its_policy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deletion_long_after_that_of_the_policy_names_its_own_user() {
+    let env = with_scheduled_backups().await;
+    env.delete_as("alice", "snapshotpolicies/wiki");
+    env.advance("1h").await;
+    for user in ["alice", "bob"] {
+        env.delete_as(user, &snapshots(&env)[0]);
+        env.advance("1m").await;
+        let output = env.ok("deletions").await;
+        output.assert_has(&format!("{user} deleted 1 Snapshot at"));
+        env.stop_operator().await;
+        env.start_operator().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn webhook_that_stays_slow_postpones_a_deletion_for_a_limited_time() {
+    let env = with_scheduled_backups().await;
+    let audit = env.operator.borrow().as_ref().unwrap().0.audit.clone();
+    env.delete(&snapshots(&env)[0]);
+    for (minutes, entries) in [(4, 0), (2, 1)] {
+        for _ in 0..minutes * 12 {
+            audit.was_slow(env.now());
+            env.advance("5s").await;
+        }
+        assert_eq!(env.list("deletedsnapshots").len(), entries);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn doctor_reports_why_the_webhook_is_disabled() {
     let env = TestEnv::protected().await;
     let problem = json!({ "metadata": { "annotations": { names::AUDIT_PROBLEM: "Allow port 9443." } } });

@@ -291,7 +291,7 @@ pub struct Skipped {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mismatch {
     /// Path relative to the target.
-    pub path: String,
+    pub path: PathBuf,
     /// The attribute that was not restored.
     pub attribute: Attribute,
 }

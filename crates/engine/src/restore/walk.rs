@@ -199,7 +199,7 @@ pub(crate) fn select_entries(
             let why = "is the log of a database, and can corrupt any other version of that database";
             let remedy = format!(
                 "Select \"{}\", which includes its log",
-                crate::files::shown(&directory.join(&database.name))
+                crate::files::typable(&directory.join(&database.name))
             );
             return Err(rejected(&directory.join(&log.name), why, &remedy));
         }
@@ -221,6 +221,7 @@ pub(crate) fn find_problem(directory: &Path, entry: &Entry) -> Option<(PathBuf, 
         return None;
     };
 
-    let shown = directory.join(format!("{:?}", entry.name));
+    let quote = std::ffi::OsStr::new("\"");
+    let shown = directory.join([quote, &entry.name, quote].join(std::ffi::OsStr::new("")));
     Some((shown, EngineError::invalid(problem)))
 }

@@ -9,7 +9,7 @@ use holdfast_engine::{EngineError, ErrorClass};
 use holdfast_protocol::outcome::Failure;
 use holdfast_protocol::work::{BackupItem, EngineKind};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The number of files that a message names.
 const MAX_NAMED_FILES: usize = 5;
@@ -17,7 +17,7 @@ const MAX_NAMED_FILES: usize = 5;
 /// A file or directory that the Job's user may not read.
 struct Denied {
     /// Relative to the volume's root, and empty for the root.
-    path: String,
+    path: PathBuf,
     uid: u32,
     gid: u32,
     mode: u32,
@@ -64,18 +64,19 @@ fn file_owners(item: &BackupItem, engine: EngineKind) -> Vec<u32> {
 /// The unreadable entries that the engine's `report` mentions. Other unreadable entries may be excluded from the backup.
 fn find_denied(root: &Path, report: &str) -> Vec<Denied> {
     let all = access::denied(root, access::LIST).map(|Entry { path, metadata }| Denied {
-        path: path
-            .strip_prefix(root)
-            .unwrap_or(&path)
-            .to_string_lossy()
-            .into_owned(),
+        path: path.strip_prefix(root).unwrap_or(&path).to_owned(),
         uid: metadata.uid(),
         gid: metadata.gid(),
         mode: metadata.mode() & 0o777,
     });
 
     // A report may have other white space than the name.
-    let is_reported = |file: &Denied| file.path.split_whitespace().all(|word| report.contains(word));
+    let is_reported = |file: &Denied| {
+        file.path
+            .to_string_lossy()
+            .split_whitespace()
+            .all(|word| report.contains(word))
+    };
     let mut found: Vec<_> = all.filter(is_reported).collect();
     found.sort_by(|a, b| a.path.cmp(&b.path));
     found
@@ -86,7 +87,7 @@ fn message(denied: &[Denied], user: u32, remedy: &str) -> String {
         .iter()
         .take(MAX_NAMED_FILES)
         .map(|Denied { path, uid, gid, mode }| {
-            format!("/{} (owner {uid}:{gid}, mode {mode:04o})", shown(Path::new(path)))
+            format!("/{} (owner {uid}:{gid}, mode {mode:04o})", shown(path))
         })
         .collect();
     format!(
@@ -142,7 +143,7 @@ mod tests {
     #[test]
     fn message_names_the_owner_and_one_fix() {
         let file = |uid, mode| Denied {
-            path: "pgdata".to_owned(),
+            path: "pgdata".into(),
             uid,
             gid: 70,
             mode,
@@ -171,7 +172,7 @@ mod tests {
     #[test]
     fn private_file_of_root_can_be_made_readable_instead_of_backing_up_as_root() {
         let file = Denied {
-            path: "dump.sql".to_owned(),
+            path: "dump.sql".into(),
             uid: 0,
             gid: 0,
             mode: 0o600,

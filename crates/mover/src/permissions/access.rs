@@ -2,6 +2,7 @@
 
 use crate::failure::{Failed, failure, operation_failed, rejected};
 use crate::permissions::credentials::{ROOT, current_user};
+use holdfast_engine::files::shown;
 pub(crate) use holdfast_engine::is_denied;
 use holdfast_engine::{PlanError, is_in_system_directory};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -117,7 +118,7 @@ pub(crate) fn check_repository(root: &Path, item: &RestoreItem) -> Result<(), Fa
     let problem = format!(
         "user {} cannot read the repository's {}",
         current_user(),
-        path.display()
+        shown(&path)
     );
     if let Some(gid) = item.repository_group
         && let Some(found) = path.ancestors().find_map(|path| path.metadata().ok())
@@ -155,7 +156,7 @@ pub(crate) fn suggest_user(
     if (item.options.ignore_file_errors || item.options.ignore_dir_errors)
         && let Some(entry) = unreadable_entry_of(default, source)
     {
-        let message = format!("user {} cannot read {}", current_user(), entry.path.display());
+        let message = format!("user {} cannot read {}", current_user(), shown(&entry.path));
         let result = OperationResult::NeedsUser {
             uid: default,
             gid: None,

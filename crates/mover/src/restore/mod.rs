@@ -21,7 +21,7 @@ use crate::permissions::ownership;
 use crate::resolve::{ensure_all_readable, find_by_id};
 use crate::tree;
 use holdfast_core::units;
-use holdfast_engine::files::{self, Reader};
+use holdfast_engine::files::{self, Reader, shown, typable};
 use holdfast_engine::{
     Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError, ProgressCounter,
     Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, is_in_system_directory,
@@ -32,6 +32,7 @@ use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLES_LIMIT, Existing, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
+use holdfast_protocol::text;
 use holdfast_protocol::work::ResultsEndpoint;
 use jiff::Timestamp;
 use preflight::TargetState;
@@ -68,6 +69,7 @@ pub(crate) fn run(
         .collect();
     let snapshots = outage::retry(|| repository.list_including(&item.source, &ids))?;
     let snapshot = require_snapshot(&snapshots, item).map_err(|failed| before_writing(failed, item))?;
+    let item = &outage::retry(|| with_real_paths(repository, &snapshot, item))?;
 
     let missing_group = missing_fs_group(item);
     if let Some(gid) = missing_group
@@ -112,6 +114,24 @@ pub(crate) fn run(
         Plan::Files(plan) => plan.execute(item).map_err(|failed| offer_recovery(failed, item)),
     })?;
     to_result(snapshot.id, restored, item)
+}
+
+/// Spells each selected path as the backup does, so that a marker names the files that its restore writes.
+fn with_real_paths(
+    repository: &dyn Repository,
+    snapshot: &SnapshotInfo,
+    item: &RestoreItem,
+) -> Result<RestoreItem, EngineError> {
+    let mut item = item.clone();
+    for path in item
+        .paths
+        .iter_mut()
+        .filter(|path| !text::is_plain(path.as_bytes()))
+    {
+        let real = files::real_path(&*repository.reader()?, snapshot, &tree::relative(path))?;
+        *path = text::exact(real.as_os_str().as_encoded_bytes());
+    }
+    Ok(item)
 }
 
 /// [`RestoreItem::fs_group`], if the target is empty and that group may not write to it yet.
@@ -278,8 +298,9 @@ impl FilePlan<'_> {
         }
 
         let message = format!(
-            "the target volume ignores case, and {path:?} differs from another name in the backup only in case. \
-             Restore to a case-sensitive volume, or select only one of the names with --path"
+            "the target volume ignores case, and \"{}\" differs from another name in the backup only in case. \
+             Restore to a case-sensitive volume, or select only one of the names with --path",
+            shown(path)
         );
         Err(rejected(Rejection::TargetUnsuitable, message))
     }
@@ -401,7 +422,7 @@ fn locate_missing(repository: &dyn Repository, id: &SnapshotId, item: &RestoreIt
         None => suggest_paths(&*reader, selected[0], &path)?,
     };
 
-    let message = format!("{path:?} is not in the backup. {advice}");
+    let message = format!("\"{}\" is not in the backup. {advice}", typable(&path));
     Some(operation_failed(message).into())
 }
 
@@ -422,7 +443,10 @@ fn suggest_paths(reader: &dyn Reader, snapshot: &SnapshotInfo, missing: &Path) -
     });
     walked.ok()?;
 
-    let paths: Vec<_> = best.iter().map(|(_, path)| format!("{path:?}")).collect();
+    let paths: Vec<_> = best
+        .iter()
+        .map(|(_, path)| format!("\"{}\"", typable(path)))
+        .collect();
     let found = match count {
         0 => return None,
         1 => "The path with that name is".to_owned(),
@@ -496,7 +520,7 @@ fn to_result(
     for entry in mismatches.iter().take(MAX_LOG_LINES) {
         log(&format!(
             "not restored: {}: {}",
-            entry.path,
+            shown(&entry.path),
             entry.attribute.describe()
         ));
     }
@@ -549,13 +573,17 @@ fn missing_metadata(not_set: &Unrestored) -> Failure {
 
 fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     for entry in skipped {
-        log(&format!("skipped {:?}: {}", entry.path, entry.error.why()));
+        log(&format!(
+            "skipped \"{}\": {}",
+            shown(&entry.path),
+            entry.error.why()
+        ));
     }
 
     let examples: Vec<_> = skipped
         .iter()
         .take(EXAMPLES_LIMIT)
-        .map(|entry| &entry.path)
+        .map(|entry| format!("\"{}\"", shown(&entry.path)))
         .collect();
     let message = format!(
         "the restore is incomplete: {files} files were restored, and spec.options.ignoreErrors skipped {} \
@@ -575,7 +603,7 @@ fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
     incomplete(Failure {
         class,
         // The paths come from the repository, whose contents the tenants of central movers must not read in a status.
-        details: Some(format!("{message}. First: {examples:?}")),
+        details: Some(format!("{message}. First: {}", examples.join(", "))),
         message,
         log: Vec::new(),
     })
@@ -599,7 +627,7 @@ fn count_mismatches(all: &[Mismatch]) -> Unrestored {
     let (times, others): (Vec<_>, Vec<_>) = all.iter().partition(|entry| entry.attribute == Attribute::Time);
     let examples = others.into_iter().chain(times).take(EXAMPLES_LIMIT);
     counted.examples = examples
-        .map(|entry| example(&entry.path, &entry.attribute.describe()))
+        .map(|entry| example(&shown(&entry.path), &entry.attribute.describe()))
         .collect();
     counted
 }
@@ -692,9 +720,9 @@ fn check_target(to: &Path, item: &RestoreItem) -> Result<CheckedTarget, Failed> 
     if requires_empty_target(item)
         && let Some(name) = first
     {
-        let name = name.to_string_lossy();
+        let name = shown(Path::new(name));
         let message = format!(
-            "the target volume is not empty (it contains {name:?}). Create a new \
+            "the target volume is not empty (it contains \"{name}\"). Create a new \
              Restore with spec.options.overwriteFiles or skipExisting, or empty the volume"
         );
         return Err(rejected(Rejection::TargetNotEmpty, message));
@@ -957,7 +985,7 @@ mod tests {
     fn counted_owners(item: &RestoreItem, path: &str, attribute: Attribute) -> u64 {
         let restored = Restored {
             mismatches: vec![Mismatch {
-                path: path.to_owned(),
+                path: path.into(),
                 attribute,
             }],
             ..Restored::default()
@@ -974,7 +1002,7 @@ mod tests {
     fn metadata_failure_does_not_retry_job() {
         let restored = Restored {
             mismatches: vec![Mismatch {
-                path: "a".to_owned(),
+                path: "a".into(),
                 attribute: Attribute::Time,
             }],
             ..Restored::default()

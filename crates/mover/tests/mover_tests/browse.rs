@@ -409,8 +409,8 @@ fn each_random_name_is_found_read_and_restored_as_it_is_shown(engine: EngineKind
     } else {
         TestRunner::deterministic()
     };
-    let names = proptest::collection::btree_set(odd_name(), 300);
-    let mut names = names.new_tree(&mut runner).unwrap().current();
+    let names = proptest::collection::vec(odd_name(), 300).new_tree(&mut runner);
+    let mut names: BTreeSet<_> = names.unwrap().current().into_iter().collect();
     // The exact name would win.
     let shown: BTreeSet<_> = names
         .iter()
@@ -517,6 +517,27 @@ fn exact_name_wins_and_an_ambiguous_one_finds_nothing(engine: EngineKind) {
             expected
         );
     }
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn unfinished_restore_is_noticed_however_its_path_is_typed() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    let name = "Mu\u{308}ller";
+    fs::write(fixture.path("source").join(name), "whole").unwrap();
+    let taken = fixture.back_up(0..1).remove(0);
+
+    fs::create_dir_all(fixture.path("target")).unwrap();
+    fs::write(fixture.path("target").join(name), "wh").unwrap();
+    let marker = json!({ "paths": [name] }).to_string();
+    fs::write(fixture.path("target/.holdfast-restore-earlier"), marker).unwrap();
+
+    let item = RestoreItem {
+        paths: vec!["Müller".to_owned()],
+        ..restore_item(&fixture, &taken, Existing::Keep)
+    };
+    let run = fixture.run(Operation::Restore { item });
+    assert!(run.message.contains("is unfinished"), "{}", run.message);
 }
 
 crate::support::on_both_engines! {

@@ -32,6 +32,8 @@ pub const CANDIDATE_LIFETIME: SignedDuration = SignedDuration::from_mins(1);
 /// The newest records that are always kept. At most twice as many exist.
 const CAPACITY: usize = 16_384;
 const MAX_USER_CHARS: usize = 256;
+/// The longest that a slow webhook postpones a quiet window. One that stays slow must not stop all deletions.
+pub const MAX_DELAY: SignedDuration = SignedDuration::from_mins(5);
 
 /// What a request does to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -184,7 +186,7 @@ impl Audit {
         }
     }
 
-    /// No quiet window starts before this time, because the webhook may have been holding back the rest of a wave.
+    /// Quiet windows start again at this time, because the webhook may have been holding back the rest of a wave.
     #[must_use]
     pub fn slow_until(&self) -> Timestamp {
         self.slow_until.lock().unwrap_or(Timestamp::MIN)

@@ -11,7 +11,7 @@ use holdfast_api::names;
 use holdfast_runtime::certs::{Certs, SERVICE};
 use holdfast_runtime::leader::Leadership;
 use holdfast_runtime::worker::wait_until_leader;
-use holdfast_runtime::write::Writer;
+use holdfast_runtime::write::{WriteError, Writer};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -90,7 +90,10 @@ pub async fn run(
                         }
                         (applied, is_enabled) = (desired, is_prompt);
                     }
-                    Ok(Err(error)) => tracing::warn!(%error, "cannot update the audit webhook; retrying"),
+                    Ok(Err(error)) => {
+                        is_enabled &= !matches!(error, WriteError::Gone);
+                        tracing::warn!(%error, "cannot update the audit webhook; retrying");
+                    }
                     Err(_) => tracing::warn!("timed out updating the audit webhook; retrying"),
                 }
             }

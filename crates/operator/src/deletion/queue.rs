@@ -460,7 +460,9 @@ impl Sources<'_> {
         let schedule = self.uncached.schedule(cache, self.misses, view);
 
         let related = Related {
-            first_seen: pending.first_seen.max(self.slow_until),
+            first_seen: self
+                .slow_until
+                .clamp(pending.first_seen, pending.first_seen + crate::audit::MAX_DELAY),
             owner: facts::owner(owner_uid, schedule.as_ref().map(|schedule| &schedule.metadata)),
             schedule_cascade: facts::schedule_cascade(owner_uid, schedule.as_ref()),
             namespace: facts::namespace(self.uncached.namespace(cache, &snapshot_key.namespace)),

@@ -34,21 +34,26 @@ pub(crate) fn deleted_by(ctx: &Context, observed: &ObservedQueue, uid: &str) -> 
         name: facts.name.clone(),
         time: facts.deleted_at,
     };
-    let mut owners = deleted_owners(ctx, view, facts).map(|(kind, name, id)| {
-        let (user, time) = ctx.audit.owner(kind, &id).unwrap_or((None, own.time));
-        DeletedBy {
+    let unseen = own.user.is_none().then_some((None, own.time));
+    let mut owners = deleted_owners(ctx, view, facts).filter_map(|(kind, name, id)| {
+        let (user, time) = ctx.audit.owner(kind, &id).or(unseen.clone())?;
+        Some(DeletedBy {
             user,
             kind,
             name,
             time,
-        }
+        })
     });
 
     Some(match owners.find(|owner| owner.time <= own.time) {
-        Some(owner) if own.user.is_none() || own.user == owner.user => owner,
+        Some(owner) if own.user.is_none() => owner,
         // Nor does it see the garbage collector, which may have been faster than the request for the Snapshot.
         Some(owner) if own.time.duration_since(owner.time) < CANDIDATE_LIFETIME => {
-            DeletedBy { user: None, ..own }
+            if own.user == owner.user {
+                owner
+            } else {
+                DeletedBy { user: None, ..own }
+            }
         }
         Some(_) | None => own,
     })

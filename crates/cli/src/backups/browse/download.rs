@@ -112,8 +112,8 @@ impl Download {
             .and_then(|relative| self.inside_destination(relative))
             .with_context(|| {
                 format!(
-                    "the backup has the unsafe path {:?}, so the download stops",
-                    file.path
+                    "the backup has the unsafe path \"{}\", so the download stops",
+                    file.shown()
                 )
             })
     }

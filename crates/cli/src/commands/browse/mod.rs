@@ -100,7 +100,7 @@ pub struct FindArgs {
     #[command(flatten)]
     common: Common,
     /// A name to look for in every directory, or a path from the volume's root. Both can have wildcards, such as '*.jpg'.
-    /// If no whole name matches, a part of a name does, in either case.
+    /// If no whole name matches, the command fails, and lists the names that contain the text in either case.
     path: String,
     /// Output format. The table has one row for each version; the others have one for each backup.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -309,7 +309,7 @@ pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
     let command = |backups: &[String]| {
         Command::new("ls")
             .args(backups)
-            .arg(&args.path)
+            .arg(typable(&args.path))
             .flag_if("--recursive", args.recursive)
     };
     let mut opened = OpenSession::new(connection, &args.common, &command).await?;
@@ -355,7 +355,7 @@ impl Sink for Cat {
 }
 
 pub async fn cat(connection: &Connection, args: &CatArgs) -> Result<String> {
-    let command = |backups: &[String]| Command::new("cat").args(backups).arg(&args.path);
+    let command = |backups: &[String]| Command::new("cat").args(backups).arg(typable(&args.path));
     let mut opened = OpenSession::new(connection, &args.common, &command).await?;
     let backup = opened.backup(connection).await?;
 
@@ -387,7 +387,7 @@ pub async fn download(connection: &Connection, args: &DownloadArgs) -> Result<St
     let command = |backups: &[String]| {
         Command::new("download")
             .args(backups)
-            .arg(&args.path)
+            .arg(typable(&args.path))
             .arg(other_destination(&destination, backups).display())
     };
     let mut opened = OpenSession::new(connection, &args.common, &command).await?;
@@ -441,19 +441,14 @@ fn other_destination(destination: &Path, backups: &[String]) -> PathBuf {
 }
 
 /// Searches the backups of one PVC.
-async fn search(connection: &Connection, args: &Common, path: &str) -> Result<Versions> {
-    let command = |backups: &[String]| Command::new("find").args(backups).arg(path);
+async fn search(connection: &Connection, args: &Common, path: &str, partial: bool) -> Result<Versions> {
+    let command = |backups: &[String]| Command::new("find").args(backups).arg(typable(path));
     let mut newest = args.clone();
     newest.backup.at = None;
     let mut opened = OpenSession::new(connection, &newest, &command).await?;
     let repository = args.backup.repository.clone();
-    let mut versions = Versions::default();
-    for partial in [false, true] {
-        if versions.found.is_empty() && versions.unreadable.is_empty() {
-            let (client, source) = (&mut opened.client, &opened.source);
-            versions = search_history(connection, client, source, repository.clone(), path, partial).await?;
-        }
-    }
+    let (client, source) = (&mut opened.client, &opened.source);
+    let mut versions = search_history(connection, client, source, repository, path, partial).await?;
 
     if let Some(at) = args.backup.at {
         versions.found.retain(|(backup, _)| backup.started <= at);
@@ -553,7 +548,12 @@ async fn pvcs_to_search(connection: &Connection, backup: &Selection) -> Vec<Opti
     vec![None]
 }
 
-pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
+/// Searches each selected PVC. Also returns why some backups could not be searched.
+async fn search_pvcs(
+    connection: &Connection,
+    args: &FindArgs,
+    partial: bool,
+) -> Result<(Vec<Version>, Vec<String>)> {
     let mut found = Vec::new();
     let mut problems = Vec::new();
 
@@ -561,7 +561,7 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     for pvc in pvcs_to_search(connection, &args.common.backup).await {
         let mut common = args.common.clone();
         common.backup.pvc = pvc.clone().or(common.backup.pvc);
-        let search = Box::pin(search(connection, &common, &args.path));
+        let search = Box::pin(search(connection, &common, &args.path, partial));
         let versions = match (search.await, &pvc) {
             (Err(error), Some(pvc)) if !is_forbidden(&error) => {
                 problems.push(format!("PVC {pvc} could not be searched: {error:#}"));
@@ -583,18 +583,32 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
             file,
         }));
     }
+    Ok((found, problems))
+}
+
+pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
+    let (mut found, mut problems) = search_pvcs(connection, args, false).await?;
+    let is_missing = found.is_empty() && problems.is_empty();
+    if is_missing {
+        (found, problems) = search_pvcs(connection, args, true).await?;
+    }
 
     let text = render::versions(&found, &names(connection).await?, args.output)?;
     if !problems.is_empty() {
         print(&text)?;
         return Err(failure(Code::Partial, printable(&problems.join("; "))));
     }
-    ensure!(
-        !found.is_empty(),
-        "found no backup that has \"{}\". Paths are relative to the volume's root, not to the container's. To search every \
-         directory, give only a name or a part of it",
-        typable(&args.path)
-    );
+    // A script relies on the failure to learn that the file is missing.
+    if is_missing {
+        let advice = if found.is_empty() {
+            "Paths are relative to the volume's root, not to the container's. To search every directory, give only a \
+             name or a part of it"
+        } else {
+            print(&text)?;
+            "The listed paths are similar"
+        };
+        anyhow::bail!("found no backup that has \"{}\". {advice}", typable(&args.path));
+    }
     Ok(text)
 }
 

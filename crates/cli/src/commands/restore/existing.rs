@@ -199,7 +199,7 @@ impl ExistingPvc<'_> {
         let part = match self.args.path.as_slice() {
             [] if is_block(&self.pvc) => "the disk image".to_owned(),
             [] => "all files".to_owned(),
-            paths => typable(&paths.join(", ")),
+            paths => typable(paths.join(", ")),
         };
 
         tell!(

@@ -29,7 +29,7 @@ impl Live {
             .header("origin", format!("http://{HOST}"));
         let request = request.body(Body::from(form.to_owned())).unwrap();
         let (status, _, text) = read(Box::pin(Rc::clone(&self.console).respond(request)).await).await;
-        (status, text)
+        (status, text.split("<main").last().unwrap().to_owned())
     }
 
     /// Reloads a page for as long as it shows only the progress.
@@ -196,11 +196,8 @@ async fn namespace_may_have_surrounding_spaces() {
 #[tokio::test(start_paused = true)]
 async fn application_that_runs_as_root_gets_a_button_instead_of_a_flag() {
     let env = TestEnv::unprotected(&["shop"], &["data"]).await;
-    let root = json!({ "securityContext": { "runAsUser": 0, "runAsGroup": 0, "fsGroup": null } });
-    env.put(
-        "deployments/wiki",
-        json!({ "spec": { "template": { "spec": root } } }),
-    );
+    let root = json!({ "spec": { "securityContext": { "runAsUser": 0 } } });
+    env.put("pods/wiki-0", root);
     env.settle().await;
     with_tasks(env, async |live| {
         live.act("protect?ns=shop&source=data", "").await;

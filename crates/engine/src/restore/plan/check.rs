@@ -337,7 +337,7 @@ impl Checks<'_> {
         let remedy = format!(
             "Name the other files with --path (spec.selection), and read this one with \
              `kubectl holdfast cat SOURCE PATH`: /{}",
-            crate::files::shown(path)
+            crate::files::typable(path)
         );
         Err(PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy))
     }

@@ -63,7 +63,7 @@ fn only_the_newer_of_a_symlink_and_a_directory_with_one_name_is_restored() {
         assert_eq!(target.join("twice").is_symlink(), is_link_newer);
         assert_eq!(names(outside.path()), ["target"]);
         let older = Mismatch {
-            path: "twice".to_owned(),
+            path: "twice".into(),
             attribute: Attribute::OlderEntry,
         };
         assert_eq!(restored.mismatches, [older]);

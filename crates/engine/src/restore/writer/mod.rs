@@ -437,7 +437,7 @@ impl Writer<'_> {
 
     fn report(&self, path: &Path, unrestored: Vec<Attribute>) {
         for attribute in unrestored {
-            let path = crate::files::shown(path);
+            let path = path.to_owned();
             self.mismatches.lock().push(Mismatch { path, attribute });
         }
     }
