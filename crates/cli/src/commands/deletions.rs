@@ -219,7 +219,8 @@ fn commands(all: &[Deletion], namespace: Option<&str>, style: Style) -> String {
         .any(|deletion| !deletion.state.is_held() && !deletion.is_routine());
 
     let mut text = String::new();
-    if has_unusual || !has_held {
+    let can_return = all.iter().any(|deletion| deletion.state != State::Deleting);
+    if can_return && (has_unusual || !has_held) {
         let undelete = Command::new("undelete POLICY").namespace(namespace.unwrap_or("NAMESPACE"));
         text = format!(
             "\nTo get back the backups of a policy, except routine prunes:\n    {}\n",

@@ -835,7 +835,7 @@ async fn quota_page_says_how_to_free_and_change_an_existing_quota() {
 #[tokio::test(start_paused = true)]
 async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
     let env = other_controllers::with_scheduled_backups().await;
-    env.delete("snapshotschedules/wiki");
+    env.delete_as("kro", "snapshotschedules/wiki");
     env.settle().await;
     env.ok("status -o wide").await.assert_has("1 + 3 held");
     let plugin = lines(&env.ok("deletions").await.stdout);
@@ -846,7 +846,7 @@ async fn hold_has_the_words_groups_and_counts_of_the_plugin() {
 
     let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
     let browser = Browser { console, env };
-    let cause = "The schedule has <code>onScheduleDelete: Delete</code>.";
+    let cause = "kro deleted schedule wiki at 2026-01-04";
 
     let overview = browser.get("?ns=shop").await;
     for expected in [

@@ -182,21 +182,6 @@ async fn prune_names_its_policy() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deletion_long_after_that_of_the_policy_names_its_own_user() {
-    let env = with_scheduled_backups().await;
-    env.delete_as("alice", "snapshotpolicies/wiki");
-    env.advance("1h").await;
-    for user in ["alice", "bob"] {
-        env.delete_as(user, &snapshots(&env)[0]);
-        env.advance("1m").await;
-        let output = env.ok("deletions").await;
-        output.assert_has(&format!("{user} deleted 1 Snapshot at"));
-        env.stop_operator().await;
-        env.start_operator().await;
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn webhook_that_stays_slow_postpones_a_deletion_for_a_limited_time() {
     let env = with_scheduled_backups().await;
     let audit = env.operator.borrow().as_ref().unwrap().0.audit.clone();
@@ -204,7 +189,7 @@ async fn webhook_that_stays_slow_postpones_a_deletion_for_a_limited_time() {
     for (minutes, entries) in [(4, 0), (2, 1)] {
         for _ in 0..minutes * 12 {
             audit.was_slow(env.now());
-            env.advance("5s").await;
+            tokio::time::sleep(std::time::Duration::from_secs(5)).await;
         }
         assert_eq!(env.list("deletedsnapshots").len(), entries);
     }

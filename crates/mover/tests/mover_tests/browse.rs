@@ -544,7 +544,7 @@ crate::support::on_both_engines! {
     |engine| engine;
     database_is_listed_with_the_path_of_its_log, "needs kopia";
     version_includes_the_log_the_mode_and_the_target, "needs kopia";
-    each_random_name_is_found_read_and_restored_as_it_is_shown, "needs kopia";
+    each_random_name_is_found_read_and_restored_as_it_is_shown, "slow, needs kopia";
     exact_name_wins_and_an_ambiguous_one_finds_nothing, "slow, needs kopia";
 }
 

@@ -117,7 +117,8 @@ async fn approved_deletion_is_not_offered_for_undeleting() {
         let page = live.expect("deletions?ns=shop", 200, &[">Deleting<"]).await;
         assert!(!page.contains("Undelete") && !page.contains(INTACT), "{page}");
         let output = live.env.ok("deletions").await;
-        assert!(!output.assert_has("Deleting").text.contains(INTACT), "{output}");
+        let text = &output.assert_has("Deleting").text;
+        assert!(!text.contains(INTACT) && !text.contains("undelete"), "{output}");
         // Until a Job has started, a user who regrets the approval can still act.
         live.env.run("undelete wiki --timeout 1s").await;
         assert!(
@@ -254,7 +255,7 @@ async fn failing_session_gives_a_message_and_an_expired_one_is_replaced() {
     with_tasks(env, async |live| {
         let pages = ["files", "download"].map(|page| format!("{page}?{}&path=v1", live.source()));
         for (fault, message) in [
-            (SessionFault::Refuses, "the storage denied access"),
+            (SessionFault::Refuses, "storage denied access"),
             (SessionFault::Hangs, "storage may not be answering"),
             (SessionFault::Ends, "was lost: try again"),
         ] {

@@ -11,7 +11,7 @@ use super::*;
 const LIMIT: Duration = Duration::from_mins(11);
 
 /// Opens a backup, has iptables treat all packets to the S3 server as `target` says, and asks for a file.
-async fn read_during_outage(target: &str) -> Result<()> {
+async fn read_during_outage(target: &str, cause: &str) -> Result<()> {
     let lab = Lab::for_test().await?;
     let store = format!("s3-{}", suffix());
     let endpoint = testkit::s3(&lab, &store).await?;
@@ -57,11 +57,12 @@ async fn read_during_outage(target: &str) -> Result<()> {
         })
     })
     .await?;
-    eprintln!("{text}");
-    ensure!(text.contains("storage"), "{text}");
+    ensure!(text.contains(cause), "{text}");
 
     scenario.shell(&rule("--delete")).await?;
-    browser.choose("Go back", "notes/").await?;
+    browser.choose("Go to Volumes", DATA_PVC).await?;
+    browser.choose(DATA_PVC, "1 backup").await?;
+    browser.choose("Browse files", "notes/").await?;
     browser.choose("blob", "1 version").await?;
     scenario.end().await?;
     remove_namespace(&lab, &store).await
@@ -70,11 +71,11 @@ async fn read_during_outage(target: &str) -> Result<()> {
 #[tokio::test]
 #[ignore = "slow, needs cluster, local-cluster, chromium"]
 async fn storage_that_refuses_connections_is_reported() -> Result<()> {
-    read_during_outage("REJECT --reject-with tcp-reset").await
+    read_during_outage("REJECT --reject-with tcp-reset", "the server refuses connections").await
 }
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, local-cluster, chromium"]
 async fn storage_that_hangs_is_reported() -> Result<()> {
-    read_during_outage("DROP").await
+    read_during_outage("DROP", "did not answer").await
 }

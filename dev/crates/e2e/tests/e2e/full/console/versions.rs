@@ -42,8 +42,7 @@ async fn each_version_of_a_database_is_restored_and_downloaded_with_its_own_log(
     let scenario = Scenario::with_protection(&lab, "versions", json!({})).await?;
     let on_volume = async |script: &str| pods::run_on_pvc(&lab, &scenario.namespace, DATA_PVC, script).await;
 
-    let texts =
-        r"echo old >notes; echo old >notes-wal; echo old >solo; ln -s notes link; printf 'a\nb\n' >text";
+    let texts = r"echo old >memo; echo old >memo-wal; echo old >solo; ln -s memo link; printf 'a\nb\n' >text";
     let odd = r#"echo odd >"$(printf 'Mu\314\210ller [1]\t\377.txt')""#;
     on_volume(&format!("{texts}; {odd}")).await?;
     scenario.back_up("without", POLICY).await?;
@@ -54,7 +53,7 @@ async fn each_version_of_a_database_is_restored_and_downloaded_with_its_own_log(
     .await?;
     scenario.back_up("full", POLICY).await?;
     on_volume(&sqlite("app.db", "DELETE FROM t")).await?;
-    on_volume(r"rm M*; ln -sf solo link; printf 'a\r\nb\r\n' >text; echo new | tee notes-wal solo solo-wal")
+    on_volume(r"rm M*; ln -sf solo link; printf 'a\r\nb\r\n' >text; echo new | tee memo-wal solo solo-wal")
         .await?;
     scenario.back_up("emptied", POLICY).await?;
 
@@ -88,19 +87,19 @@ async fn each_version_of_a_database_is_restored_and_downloaded_with_its_own_log(
     browser.act("Restore in place").await?;
     assert_eq!(on_volume("sqlite3 app.db 'SELECT count(*) FROM t'").await?, "3\n");
 
-    for path in ["notes-wal", "solo"] {
+    for path in ["memo-wal", "solo"] {
         open("restore", "without", path, "Into a new PVC").await?;
         browser.press("//input[@type='checkbox']", " ")?;
         browser.act("Restore in place").await?;
     }
-    assert_eq!(on_volume("cat notes-wal solo solo-wal").await?, "old\nold\nnew\n");
+    assert_eq!(on_volume("cat memo-wal solo solo-wal").await?, "old\nold\nnew\n");
 
     open("diff", "emptied", "", "-> solo").await?;
-    ensure!(browser.text("//tr[contains(.,'-> solo')]")?.contains("-> notes"));
+    ensure!(browser.text("//tr[contains(.,'-> solo')]")?.contains("-> memo"));
     browser.choose("text", "+a [CRLF]").await?;
 
     let shown = "Mu\u{308}ller [1]\\t\\xff.txt";
-    open("files", "emptied", "", "notes-wal").await?;
+    open("files", "emptied", "", "memo-wal").await?;
     browser.press("//input[@type='search']", &format!("m\u{fc}ller [1]{ENTER}"))?;
     browser.shows("No name in this backup matches").await?;
     browser.choose("Search all backups", shown).await?;
@@ -112,7 +111,8 @@ async fn each_version_of_a_database_is_restored_and_downloaded_with_its_own_log(
 
     // The plugin's commands follow the same rules.
     user.expect("ls snapshot/full", 0, shown).await?;
-    user.expect("find data m\u{fc}ller", 0, shown).await?;
+    user.expect("find data M\u{fc}ller*", 0, shown).await?;
+    user.expect("find data m\u{fc}ller", 1, shown).await?;
     user.expect("diff snapshot/full snapshot/emptied --path app.db", 0, "modified")
         .await?;
     let (plugin, namespace) = (plugin()?, &scenario.namespace);
