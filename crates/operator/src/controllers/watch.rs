@@ -199,13 +199,14 @@ fn confirm_requests(ctx: &Context, kind: Kind, kind_name: &str, metadata: &Objec
         );
     }
 
-    let owner = match kind {
-        Kind::Schedule if is_deleted => DeletedKind::SnapshotSchedule,
-        Kind::Policy if is_deleted => DeletedKind::SnapshotPolicy,
-        Kind::Namespace if is_deleted => DeletedKind::Namespace,
-        _ => return,
-    };
-    ctx.audit.owner_deleted(owner, metadata, now);
+    let owners = [
+        (Kind::Schedule, DeletedKind::SnapshotSchedule),
+        (Kind::Policy, DeletedKind::SnapshotPolicy),
+        (Kind::Namespace, DeletedKind::Namespace),
+    ];
+    if is_deleted && let Some((_, owner)) = owners.into_iter().find(|(watched, _)| *watched == kind) {
+        ctx.audit.owner_deleted(owner, metadata, now);
+    }
 }
 
 /// Applies a change to the cache, then tells quota accounting if Snapshots were affected.

@@ -75,11 +75,15 @@ async fn forged_review_is_refused(scenario: &Scenario, victim: &Member, control:
     let denied = scenario
         .kubectl(&format!("{get_path} --as=mallory"))
         .await
-        .unwrap_err();
+        .err()
+        .context("the request was not refused")?;
     ensure!(format!("{denied:#}").contains("Forbidden"), "{denied:#}");
 
     for path in ["/v1/audit/".to_owned(), format!("/v1/audit/{:032}", 0)] {
-        let refused = post_review(scenario, &path, "framed", victim).await.unwrap_err();
+        let refused = post_review(scenario, &path, "framed", victim)
+            .await
+            .err()
+            .context("the request was not refused")?;
         // The server can close the connection before the API server's proxy has sent the body.
         let refused = format!("{refused:#}");
         ensure!(
@@ -127,7 +131,10 @@ async fn request_is_rejected(scenario: &Scenario, member: &Member) -> Result<()>
     scenario
         .kubectl(&format!("delete validatingwebhookconfiguration {name}"))
         .await?;
-    ensure!(format!("{:#}", rejected.unwrap_err()).contains("closed.example.org"));
+    ensure!(
+        format!("{:#}", rejected.err().context("the request was not refused")?)
+            .contains("closed.example.org")
+    );
     Ok(())
 }
 
@@ -367,7 +374,14 @@ async fn operator_cannot_widen_its_webhook() -> Result<()> {
         scenario.kubectl(&command).await?;
         // The group lets kubectl get the object first.
         let as_operator = format!("{command} --as={operator} --as-group=system:masters");
-        let refused = format!("{:#}", scenario.kubectl(&as_operator).await.unwrap_err());
+        let refused = format!(
+            "{:#}",
+            scenario
+                .kubectl(&as_operator)
+                .await
+                .err()
+                .context("the request was not refused")?
+        );
         ensure!(refused.contains("may match only"), "{path}: {refused}");
     }
     scenario.end().await

@@ -60,7 +60,7 @@ async fn read_during_outage(target: &str, cause: &str) -> Result<()> {
     ensure!(text.contains(cause), "{text}");
 
     scenario.shell(&rule("--delete")).await?;
-    browser.choose("Go to Volumes", DATA_PVC).await?;
+    browser.open(&home)?;
     browser.choose(DATA_PVC, "1 backup").await?;
     browser.choose("Browse files", "notes/").await?;
     browser.choose("blob", "1 version").await?;
