@@ -482,7 +482,7 @@ mod tests {
         for containers in 1..=7 {
             let back = Outcome::decode(&kept_by_kubelet(&outcome.encode(), containers)).expect("decodes");
             assert_eq!(back.result, outcome.result);
-            assert!(back.error.expect("an error").message.starts_with("the cause\n"));
+            assert!(back.error.expect("an error").message.starts_with("the cause ä"));
         }
     }
 

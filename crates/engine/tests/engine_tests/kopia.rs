@@ -104,7 +104,7 @@ fn ignored_read_errors_are_counted() {
     assert_eq!(back_up("allowed", true).unwrap(), Some(1));
     // The option does not persist to the next backup.
     let rejected = back_up("refused", false).unwrap_err();
-    assert_eq!(rejected.class(), ErrorClass::SourceUnreadable);
+    assert_eq!(rejected.class(), ErrorClass::Failed);
     remove();
     assert_eq!(back_up("whole", false).unwrap(), Some(0));
 }

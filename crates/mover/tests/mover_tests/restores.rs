@@ -336,7 +336,7 @@ fn ignore_errors_is_never_a_plain_success() {
     let run = fixture.run(Operation::Restore { item });
     assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Incomplete));
     let message = &run.outcome().error.as_ref().unwrap().message;
-    assert!(message.contains(r#"["a", "sub/b"]"#), "{message}");
+    assert!(message.contains(r#"First: "a", "sub/b""#), "{message}");
     assert_eq!(fs::read(fixture.path("target/sub/new")).unwrap(), b"new");
 }
 
