@@ -102,8 +102,8 @@ pub(crate) fn look_up(reader: &dyn Reader, snapshots: &[&SnapshotInfo], path: &P
     found
 }
 
-/// The entry `name` of each directory, by the directory's object, with only its name as its path. A damaged directory does
-/// not hide the others.
+/// Looks up `name` in each of the directories `parents`. The map's key is the directory's object ID, and each node's path is
+/// relative to its directory. A damaged directory gives an error only for its own key.
 fn children(reader: &dyn Reader, mut parents: &[&Entry], name: &OsStr) -> BTreeMap<OsString, Found> {
     let mut found: BTreeMap<OsString, Found> = BTreeMap::new();
     while !parents.is_empty() {

@@ -148,7 +148,7 @@ impl View<'_> {
         files.try_for_each(|file| emit(output, &Response::File(file)))
     }
 
-    /// The links with their targets, or without them if they cannot be read.
+    /// Reads the target of each symbolic link. If the read fails, the links are returned with no target.
     fn with_targets(&self, links: Vec<PendingFile>) -> Vec<File> {
         let entries: Vec<&Entry> = links.iter().map(|link| &link.entry).collect();
         let mut targets = vec![0_u8; entries.iter().map(|entry| entry.size as usize).sum()];

@@ -1,5 +1,5 @@
-//! Registers the audit webhook, but only while the API server reaches it promptly. A slow webhook would stretch a mass
-//! deletion into a trickle that stays below the threshold (`docs/design/deletion.md#who-deleted`).
+//! Registers the audit webhook, but only while the API server reaches it promptly. A slow webhook delays each deletion,
+//! so too few would be pending at once for the threshold to hold them (`docs/design/deletion.md#who-deleted`).
 //!
 //! The chart's ValidatingWebhookConfiguration has no webhooks, so a GitOps controller finds nothing to revert. The operator
 //! adds one that matches only its own probe, and a second one while the probes succeed.

@@ -3,15 +3,17 @@
 //! The rules of retention determine how many backups a namespace will have, so a remedy for a count limit must last.
 //! Nothing determines the size of future backups, so a verdict for a size limit uses only the present charges.
 //!
-//! The verdict is to wait if the unfinished backups fit once the running backups, the requested deletions and the due
-//! prunes have finished. The caller reports that as an error only after 30 minutes, or during a hold. At a count
-//! limit, the verdict names no deletion if retention would exceed the limit anyway, or if the deleted backups would
-//! overfill the recycle bin. Otherwise it names the fewest backups whose removal suffices, oldest first: those that
-//! no policy manages, then those of sources that are no longer backed up, and then those that are kept only for an
-//! accepted loss.
+//! The verdict is to wait if the unfinished backups will fit once the running backups, the requested deletions and the
+//! due prunes have finished. The caller reports that as an error only after 30 minutes, or while deletions are held.
 //!
-//! At a size limit, a backup that stays is assumed to share the data of its source's newer removed backups, up to its
-//! logical size. The rule with the longest period is therefore shortened first.
+//! For a limit on the number of backups, the verdict suggests the fewest deletions that make room, oldest first. It starts
+//! with backups that no policy manages, continues with those of sources that are no longer backed up, and ends with those
+//! that are kept only because of a data loss that a user has accepted. It suggests none if the retention rules would
+//! exceed the limit anyway, or if the deleted backups would overfill the recycle bin.
+//!
+//! For a limit on size, deleting a backup may free little, because backups share data. The estimate assumes that a kept
+//! backup, up to its logical size, also uses the data of newer deleted backups of the same source. The verdict therefore
+//! first suggests shortening the retention rule with the longest period.
 
 use super::LimitUsage;
 use crate::Dimension;

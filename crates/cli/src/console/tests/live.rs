@@ -1,4 +1,4 @@
-//! Tests that the console tells the truth about actions and failures, with the real reconcilers.
+//! Tests that the console shows the correct state of each action, also when it waits or fails. The real reconcilers run.
 
 use holdfast_protocol::outcome::FailureClass;
 

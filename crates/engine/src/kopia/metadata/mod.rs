@@ -1,9 +1,10 @@
 //! Stores what kopia omits in a second snapshot, which the backup names (`docs/design/engines.md#metadata`): extended
 //! attributes, ACLs, hard links, special files, and names that are not UTF-8.
 //!
-//! The snapshot has one file: the records of each directory, encoded with postcard and compressed with zstd. A
-//! reserved tag, which no tenant can set, keeps the snapshot out of listings, and measurements count the file with
-//! its backup. Data checks read the file, and a verification also looks for its snapshot.
+//! This second snapshot has one file: the records of each directory, encoded with postcard and compressed with zstd.
+//! It has a reserved tag, which no tenant can set, so that it is not listed as a backup. The file's size is counted as
+//! part of its backup's. A check of the backup's data reads the file, and a verification also checks that the second
+//! snapshot exists.
 
 mod amend;
 mod records;

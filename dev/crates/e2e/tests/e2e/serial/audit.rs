@@ -308,7 +308,8 @@ async fn namespace_deletion_names_its_user_after_a_restart_and_not_to_another_te
     main.end().await
 }
 
-/// Each deletion would wait a second for the webhook, so that ten would fit into the quiet window.
+/// If the unreachable webhook stayed enabled, each deletion would wait for its timeout of one second. Only ten would then
+/// be pending at a time, which is below the threshold, so none would be held.
 #[tokio::test]
 #[ignore = "slow, needs cluster, local-cluster"]
 async fn wave_is_held_while_the_port_of_the_webhook_drops_packets() -> Result<()> {

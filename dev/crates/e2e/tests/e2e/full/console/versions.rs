@@ -1,4 +1,5 @@
-//! Tests in Chromium that each row of a file's versions gives that version, for a real SQLite database and for odd names.
+//! Tests in Chromium that the console restores and downloads the version of a file that the user selects. The files are a
+//! real SQLite database and files with unusual names.
 
 use std::fs;
 
