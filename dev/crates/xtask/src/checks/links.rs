@@ -1,5 +1,6 @@
 //! Checks that every relative link in the Markdown documentation, and every citation of a documentation heading
-//! in a source file, points to an existing file and heading. Also checks the files and tests that the specification names.
+//! in a source file, points to an existing file and heading. Also checks the files and tests that the
+//! specification names, and the tests that the design pages name.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,9 +20,13 @@ const ROOTS: [&str; 8] = [
     "examples",
 ];
 
+/// A code span with one of these prefixes is a metric, although it looks like the name of a test.
+const METRIC_PREFIXES: [&str; 3] = ["kopiur_", "cozystack_backup_", "holdfast_"];
+
 /// Fails with a list of the broken relative links.
 pub fn links_resolve(workspace: &Path) -> Result<()> {
     let mut broken = Vec::new();
+    let all_tests = functions(workspace, |_| true)?;
     for file in files(workspace)? {
         let text = fs::read_to_string(&file)?;
         let (links, base) = if file.extension().is_some_and(|extension| extension == "md") {
@@ -33,9 +38,16 @@ pub fn links_resolve(workspace: &Path) -> Result<()> {
         if file.ends_with("docs/specification.md") {
             broken.extend(missing_code(workspace, &text)?);
         }
+        let relative = file.strip_prefix(workspace).unwrap_or(&file).display();
+        if file.ends_with("docs/design.md") || file.starts_with(workspace.join("docs/design")) {
+            for span in text.split('`').skip(1).step_by(2) {
+                if is_test_name(span) && !all_tests.contains(span) {
+                    broken.push(format!("the test {span} in {relative}"));
+                }
+            }
+        }
         for link in links {
             if !resolves(&base, link) {
-                let relative = file.strip_prefix(workspace).unwrap_or(&file).display();
                 broken.push(format!("{link} in {relative}"));
             }
         }
@@ -48,23 +60,7 @@ pub fn links_resolve(workspace: &Path) -> Result<()> {
 
 /// The code spans of `page` that name a missing file in `crates/`, or a test that is missing from the default tier.
 fn missing_code(workspace: &Path, page: &str) -> Result<Vec<String>> {
-    let mut tests = BTreeSet::new();
-    for file in files(workspace)? {
-        let text = fs::read_to_string(file)?;
-        for (attribute, line) in text.lines().zip(text.lines().skip(1)) {
-            if let Some((_, signature)) = line.split_once("fn ")
-                && !attribute.contains("\"slow")
-            {
-                tests.extend(signature.split('(').next().map(str::to_owned));
-            }
-        }
-    }
-    let is_test_name = |span: &str| {
-        span.contains('_')
-            && span
-                .chars()
-                .all(|c| c == '_' || c.is_ascii_lowercase() || c.is_ascii_digit())
-    };
+    let tests = functions(workspace, |attribute| !attribute.contains("\"slow"))?;
     let mut missing = Vec::new();
     for span in page.split('`').skip(1).step_by(2) {
         if span.ends_with(".rs") && !workspace.join("crates").join(span).exists() {
@@ -74,6 +70,30 @@ fn missing_code(workspace: &Path, page: &str) -> Result<Vec<String>> {
         }
     }
     Ok(missing)
+}
+
+/// The names of the workspace's functions whose preceding line passes `filter`.
+fn functions(workspace: &Path, filter: fn(&str) -> bool) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for file in files(workspace)? {
+        let text = fs::read_to_string(file)?;
+        for (attribute, line) in text.lines().zip(text.lines().skip(1)) {
+            if let Some((_, signature)) = line.split_once("fn ")
+                && filter(attribute)
+            {
+                names.extend(signature.split('(').next().map(str::to_owned));
+            }
+        }
+    }
+    Ok(names)
+}
+
+fn is_test_name(span: &str) -> bool {
+    span.contains('_')
+        && !METRIC_PREFIXES.iter().any(|prefix| span.starts_with(prefix))
+        && span
+            .chars()
+            .all(|c| c == '_' || c.is_ascii_lowercase() || c.is_ascii_digit())
 }
 
 /// The Markdown and source files of the workspace.
@@ -183,5 +203,28 @@ mod tests {
         )
         .expect("read");
         assert_eq!(missing.len(), 3, "{missing:?}");
+    }
+
+    #[test]
+    fn missing_tests_of_design_pages_are_reported() {
+        let directory = tempfile::tempdir().expect("a directory");
+        fs::create_dir_all(directory.path().join("docs/design")).expect("made");
+        fs::create_dir_all(directory.path().join("crates")).expect("made");
+        for (path, text) in [
+            ("README.md", "`is_not_checked`"),
+            ("ARCHITECTURE.md", ""),
+            ("CONTRIBUTING.md", ""),
+            ("crates/lib.rs", "#[ignore = \"slow\"]\nfn is_slow() {}"),
+            ("docs/design.md", "`is_gone`"),
+            ("docs/design/page.md", "`is_slow` `holdfast_leader` `is_renamed`"),
+        ] {
+            fs::write(directory.path().join(path), text).expect("written");
+        }
+        let error = links_resolve(directory.path())
+            .expect_err("two missing tests")
+            .to_string();
+        assert!(error.contains("is_gone in docs/design.md"), "{error}");
+        assert!(error.contains("is_renamed in docs/design/page.md"), "{error}");
+        assert_eq!(error.matches("the test ").count(), 2, "{error}");
     }
 }
