@@ -345,7 +345,9 @@ impl Group {
             UnmanagedCause::OtherNamespace => format!("another namespace or machine took them as {subject}"),
             UnmanagedCause::PvcRetired => "their PVC was accepted as gone".to_owned(),
             UnmanagedCause::NoPolicy => format!("no policy continues these backups of policy {subject}"),
-            UnmanagedCause::NotAdopted => "the policy that has their identity does not adopt them".to_owned(),
+            UnmanagedCause::NotAdopted => {
+                "the policy that backs up the same source does not adopt them".to_owned()
+            }
             UnmanagedCause::Unknown => "no policy manages them".to_owned(),
         }
     }

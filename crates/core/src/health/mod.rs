@@ -262,12 +262,12 @@ impl Problem {
     }
 }
 
-/// One sentence that says why the newest backup of `pvc` may have an inconsistent database `file`, and what to do.
+/// Says why the newest backup of `pvc` may have an inconsistent database `file`, and what to do.
 #[must_use]
 pub fn inconsistency_warning(pvc: &str, file: &str) -> String {
     format!(
         "The newest backup of PVC {pvc} may be inconsistent because {file} was in use during the backup or the backup \
-         lacks a database's log, so back up a dump, or a VolumeSnapshot that includes the log (see docs/database.md)."
+         lacks a database's log. To avoid that, back up a dump, or a VolumeSnapshot that includes the log (see docs/database.md)."
     )
 }
 

@@ -321,8 +321,8 @@ impl Facts<'_> {
                 String::new(),
             ),
             Obstacle::Deletion => (
-                "Deleting older backups may not help, because they are not measured yet, or too much could still count, \
-                 also in the recycle bin.",
+                "Deleting older backups may not help. Either they are not measured yet, or the remaining backups and the \
+                 recycle bin could still exceed the limit.",
                 self.describe_pins(),
             ),
             Obstacle::Bin => (

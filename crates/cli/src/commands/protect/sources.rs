@@ -194,5 +194,7 @@ fn retirement_advice(policy: &SnapshotPolicy, namespace: &str, pvc: &str) -> Str
     let accept = Command::new("accept")
         .arg(format!("pvc/{pvc}"))
         .namespace(namespace);
-    format!(" Its deletion is reported as a loss until you run:\n    {accept}")
+    format!(
+        " Holdfast warns of data loss if that PVC is deleted. If you no longer need it, run:\n    {accept}"
+    )
 }
