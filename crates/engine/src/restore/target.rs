@@ -1,10 +1,11 @@
 //! Reaches the entries of a restore's target without following symlinks.
 //!
 //! An application may replace a directory with a symlink at any time. Every path that a restore gives to the kernel
-//! therefore starts at an open file in `/proc/self/fd`, and has at most one more component.
+//! therefore starts at an open file in `/proc/self/fd`, and has at most one more component, unless the kernel is told to follow no
+//! symlink in it.
 
 use crate::files::OWNER_ALL;
-use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat, openat};
+use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, ResolveFlags, accessat, openat, openat2};
 use sha2::{Digest as _, Sha256};
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, Permissions};
@@ -66,9 +67,16 @@ impl Handle {
 
     /// Opens the directory at the relative `path`.
     pub(super) fn directory(&self, path: &Path) -> io::Result<Self> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let confined = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        if let Ok(opened) = openat2(&self.0, path, flags, Mode::empty(), confined) {
+            return Ok(Self(opened.into()));
+        }
+
+        // A call for each level also works before Linux 5.6, and for a path of any length.
         let mut directory = Self(self.0.try_clone()?);
         for name in path {
-            directory = directory.open(name, OFlags::PATH | OFlags::DIRECTORY)?;
+            directory = directory.open(name, flags)?;
         }
         Ok(directory)
     }

@@ -119,3 +119,23 @@ fn directory_that_becomes_a_symlink_during_the_restore_is_not_followed() {
     assert_eq!(error.class(), ErrorClass::TargetUnwritable, "{error}");
     assert!(names(outside.path()).is_empty());
 }
+
+#[test]
+fn directory_is_opened_at_any_depth_but_through_no_symlink() {
+    use crate::restore::target::Handle;
+
+    let target = tempdir().unwrap();
+    let root = Handle::root(target.path()).unwrap();
+    let name = "d".repeat(250);
+    let mut path = std::path::PathBuf::new();
+    // The last levels are too long for one call.
+    for _ in 0..20 {
+        let parent = root.directory(&path).unwrap();
+        fs::create_dir(parent.child(name.as_ref())).unwrap();
+        std::os::unix::fs::symlink(".", parent.child("link".as_ref())).unwrap();
+
+        assert!(root.directory(&path.join("link")).is_err());
+        assert!(root.directory(&path.join("link").join(&name)).is_err());
+        path.push(&name);
+    }
+}
