@@ -43,7 +43,12 @@ pub struct Session {
 #[allow(missing_docs)]
 pub enum Request {
     /// Authenticates the connection and reads the list of snapshots, which all later requests use.
-    Open { token: String },
+    Open {
+        token: String,
+        /// Whether the client understands [`Response::Hole`]. A server may ignore this.
+        #[serde(default)]
+        holes: bool,
+    },
     /// The server replies with one `Backup`, if any matches.
     Select(Wanted),
     /// The server replies with a `File` for each entry of a directory, or for `path` itself if it is not a directory.
@@ -115,6 +120,8 @@ pub enum Response {
     File(File),
     /// This many raw bytes follow the line. They continue the contents, or the link target, of the last `File`.
     Data(usize),
+    /// Like `Data` with this many zeros, which do not follow the line.
+    Hole(u64),
     /// A backup and its version of the path.
     Version(Backup, File),
     /// A backup that could not be searched, and why.

@@ -24,6 +24,7 @@ pub mod restore;
 pub mod result_codes;
 pub mod text;
 pub mod work;
+pub mod zeros;
 
 /// Version of the job spec and the outcome.
 pub const VERSION: u32 = 1;

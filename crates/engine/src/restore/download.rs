@@ -6,6 +6,7 @@ use crate::EngineError;
 use crate::files::{Entry, failed};
 use crate::threads::Threads;
 use bytes::Bytes;
+use holdfast_protocol::zeros;
 use parking_lot::Mutex;
 use rayon::prelude::*;
 use std::collections::{HashMap, VecDeque};
@@ -36,6 +37,8 @@ pub(super) struct Extent {
     /// The position in the file, in bytes.
     pub(super) offset: u64,
     pub(super) chunk: Chunk,
+    /// Whether the chunk is known to have only zeros, so that it needs no download and no hashing.
+    pub(super) is_zeros: bool,
 }
 
 /// Receives the chunks of a download, each by its index in the list of wanted chunks. An error ends the download.
@@ -59,6 +62,8 @@ pub(crate) struct Downloader<'a> {
     /// The most unneeded bytes between two chunks of a request.
     pub(crate) max_gap_bytes: u64,
     loss: Loss,
+    /// Whether each repeated chunk has only zeros.
+    repeated: Mutex<HashMap<Chunk, bool>>,
 }
 
 impl<'a> Downloader<'a> {
@@ -70,6 +75,7 @@ impl<'a> Downloader<'a> {
             parallel,
             max_gap_bytes: MAX_GAP_BYTES,
             loss,
+            repeated: Mutex::default(),
         }
     }
 
@@ -80,8 +86,43 @@ impl<'a> Downloader<'a> {
     pub(super) fn extents(&self, files: &[&Entry]) -> Result<Vec<ValueOrLoss<Vec<Extent>>>, EngineError> {
         chunk_lists(self.source, self.loss, files)
             .zip(files)
-            .map(|(chunks, file)| Ok(chunks?.and_then(|chunks| lay_out(chunks, file.size))))
+            .map(|(chunks, file)| Ok(chunks?.and_then(|chunks| self.lay_out(chunks, file.size))))
             .collect()
+    }
+
+    /// Fails unless the chunks make up exactly `size` bytes.
+    fn lay_out(&self, chunks: Vec<Chunk>, size: u64) -> ValueOrLoss<Vec<Extent>> {
+        let mut extents = Vec::with_capacity(chunks.len());
+        let mut end = 0_u64;
+        for chunk in chunks.into_iter().filter(|chunk| chunk.length > 0) {
+            let offset = end;
+            end = end.saturating_add(chunk.length);
+            extents.push(Extent {
+                offset,
+                chunk,
+                is_zeros: false,
+            });
+        }
+
+        if end != size {
+            return Err(EngineError::invalid(format!(
+                "its chunks have {end} bytes instead of {size}"
+            )));
+        }
+
+        // Testing every chunk would hash as many bytes as the backup has. A long hole consists of equal chunks.
+        for run in extents.chunk_by_mut(|a, b| a.chunk == b.chunk) {
+            if run.len() > 1 && self.has_only_zeros(&run[0].chunk) {
+                run.iter_mut().for_each(|extent| extent.is_zeros = true);
+            }
+        }
+        Ok(extents)
+    }
+
+    fn has_only_zeros(&self, chunk: &Chunk) -> bool {
+        let test =
+            || chunk.length <= MAX_CHUNK_BYTES && self.source.matches(chunk, &vec![0; chunk.length as usize]);
+        *self.repeated.lock().entry(chunk.clone()).or_insert_with(test)
     }
 
     /// Passes every `wanted` chunk to `destination`. Equal chunks in one window are downloaded once.
@@ -183,24 +224,6 @@ pub(crate) fn chunk_lists(
         }
         Ok(chunks)
     })
-}
-
-/// Fails unless the chunks make up exactly `size` bytes.
-fn lay_out(chunks: Vec<Chunk>, size: u64) -> ValueOrLoss<Vec<Extent>> {
-    let mut extents = Vec::with_capacity(chunks.len());
-    let mut end = 0_u64;
-    for chunk in chunks.into_iter().filter(|chunk| chunk.length > 0) {
-        let offset = end;
-        end = end.saturating_add(chunk.length);
-        extents.push(Extent { offset, chunk });
-    }
-
-    if end != size {
-        return Err(EngineError::invalid(format!(
-            "its chunks have {end} bytes instead of {size}"
-        )));
-    }
-    Ok(extents)
 }
 
 /// The chunks of one call of [`Source::read`].
@@ -394,36 +417,43 @@ pub(crate) fn copy_contents(
 
     let mut group = Vec::new();
     let mut bytes = 0;
-    for Extent { chunk, offset } in files.iter().map_while(|file| file.as_ref().ok()).flatten() {
-        if chunk.length > MAX_CHUNK_BYTES {
+    for extent in files.iter().map_while(|file| file.as_ref().ok()).flatten() {
+        if extent.chunk.length > MAX_CHUNK_BYTES {
             return Err(EngineError::invalid("a chunk is too long"));
         }
 
-        group.push(chunk);
-        bytes += chunk.length;
+        group.push(extent);
+        bytes += if extent.is_zeros { 0 } else { extent.chunk.length };
         // The reader of a single file may need only its header.
-        if bytes >= ORDERED_BYTES || (files.len() == 1 && *offset == 0) {
-            copy_chunks(&downloader, &std::mem::take(&mut group), to)?;
+        if bytes >= ORDERED_BYTES || (files.len() == 1 && extent.offset == 0) {
+            copy_extents(&downloader, &std::mem::take(&mut group), to)?;
             bytes = 0;
         }
     }
 
-    copy_chunks(&downloader, &group, to)?;
+    copy_extents(&downloader, &group, to)?;
     files.into_iter().try_for_each(|file| file.map(drop))
 }
 
-fn copy_chunks(
+fn copy_extents(
     downloader: &Downloader<'_>,
-    chunks: &[&Chunk],
+    extents: &[&Extent],
     to: &mut dyn Write,
 ) -> Result<(), EngineError> {
+    let stored = extents.iter().filter(|extent| !extent.is_zeros);
+    let chunks: Vec<_> = stored.map(|extent| &extent.chunk).collect();
     let buffers = chunks.iter().map(|_| Mutex::new(Ok(Vec::new())));
     let buffers = Buffers(buffers.collect());
-    downloader.download(chunks, &buffers)?;
+    downloader.download(&chunks, &buffers)?;
 
-    for buffer in buffers.0 {
-        to.write_all(&buffer.into_inner()?)
-            .map_err(|cause| failed(&cause.to_string()))?;
+    let mut buffers = buffers.0.into_iter();
+    let mut write = |bytes: &[u8]| to.write_all(bytes).map_err(|cause| failed(&cause.to_string()));
+    for extent in extents {
+        if extent.is_zeros {
+            zeros::parts(extent.chunk.length).try_for_each(&mut write)?;
+        } else if let Some(buffer) = buffers.next() {
+            write(&buffer.into_inner()?)?;
+        }
     }
     Ok(())
 }

@@ -6,12 +6,25 @@ use super::source::{MAX_CHUNK_BYTES, Source};
 use super::target::Handle;
 use crate::EngineError;
 use crate::files::{Entry, FileKind};
+use holdfast_protocol::zeros::is_zero;
 use rayon::prelude::*;
-use rustix::fs::{Advice, Mode, OFlags, fadvise, open, readlinkat};
+use rustix::fs::{Advice, Mode, OFlags, SeekFrom, fadvise, open, readlinkat, seek};
+use rustix::io::Errno;
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
+
+/// Whether the filesystem reports `length` bytes at `offset` as a hole. ZFS and NFS may first store the file's changes,
+/// so ask only where a hole is likely.
+pub(super) fn is_hole(file: &File, offset: u64, length: u64) -> bool {
+    let end = offset + length;
+    match seek(file, SeekFrom::Data(offset)) {
+        Ok(data) => data >= end,
+        Err(Errno::NXIO) => file.metadata().is_ok_and(|found| found.len() >= end),
+        Err(_) => false,
+    }
+}
 
 /// The bytes that `file` has in the place of `extent`. `None` if they cannot be read.
 pub(super) fn read_extent(file: &File, extent: &Extent) -> Option<Vec<u8>> {
@@ -58,11 +71,6 @@ pub(crate) fn have_chunks(
     Ok(downloader
         .threads
         .run(|| files.all(|(path, extents)| has_all(path, extents))))
-}
-
-pub(super) fn is_zero(bytes: &[u8]) -> bool {
-    static ZEROS: [u8; 4096] = [0; 4096];
-    bytes.chunks(ZEROS.len()).all(|part| *part == ZEROS[..part.len()])
 }
 
 /// Whether `found` has the type and size of the file or symlink `entry`.
@@ -127,7 +135,16 @@ impl LocalFile {
         rest.get(..extent.chunk.length as usize).map(<[u8]>::to_vec)
     }
 
+    /// Whether the file has only zeros in the place of `extent`.
+    pub(super) fn has_zeros(&self, extent: &Extent) -> bool {
+        is_hole(&self.handle.0, extent.offset, extent.chunk.length)
+            || self.read(extent).is_some_and(|bytes| is_zero(&bytes))
+    }
+
     fn has(&self, source: &dyn Source, extent: &Extent) -> bool {
+        if extent.is_zeros {
+            return self.has_zeros(extent);
+        }
         self.read(extent)
             .is_some_and(|bytes| source.matches(&extent.chunk, &bytes))
     }

@@ -11,6 +11,7 @@ use holdfast_protocol::browse::{
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::pattern::Pattern;
 use holdfast_protocol::restore::{Lookup, SnapshotQuery};
+use holdfast_protocol::zeros::is_zero;
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::Path;
@@ -34,6 +35,8 @@ pub(super) struct View<'a> {
     pub(super) reader: Box<dyn Reader + 'a>,
     pub(super) source: &'a SnapshotQuery,
     pub(super) cluster: &'a str,
+    /// Whether zeros may be sent as [`Response::Hole`].
+    pub(super) holes: bool,
 }
 
 /// An entry whose contents are read later, together with those of others.
@@ -194,6 +197,7 @@ impl View<'_> {
             output,
             files,
             left: 0,
+            holes: self.holes,
         };
 
         self.reader.contents(&entries, &mut splitter)?;
@@ -297,13 +301,14 @@ fn has_target(node: &Node) -> bool {
     node.entry.info.kind == FileKind::Symlink && node.entry.size <= MAX_TARGET_BYTES
 }
 
-/// Divides the concatenated contents of non-empty files into `File` and `Data` messages.
+/// Divides the concatenated contents of non-empty files into `File`, `Data` and `Hole` messages.
 struct Splitter<'a, W> {
     output: &'a mut W,
     /// The files that have not begun.
     files: &'a [PendingFile],
     /// Bytes that the current file still lacks.
     left: u64,
+    holes: bool,
 }
 
 impl<W: Write> Write for Splitter<'_, W> {
@@ -318,8 +323,12 @@ impl<W: Write> Write for Splitter<'_, W> {
         }
 
         let length = self.left.min(bytes.len().min(FRAME_LIMIT) as u64) as usize;
-        send(self.output, &Response::Data(length))?;
-        self.output.write_all(&bytes[..length])?;
+        if self.holes && is_zero(&bytes[..length]) {
+            send(self.output, &Response::Hole(length as u64))?;
+        } else {
+            send(self.output, &Response::Data(length))?;
+            self.output.write_all(&bytes[..length])?;
+        }
         self.left -= length as u64;
         Ok(length)
     }

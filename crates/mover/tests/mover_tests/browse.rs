@@ -93,6 +93,7 @@ fn ask(stream: &mut BufReader<TcpStream>, ids: &[&str], request: &impl serde::Se
                 stream.read_exact(&mut data).unwrap();
                 String::from_utf8(data).unwrap()
             }
+            Response::Hole(length) => format!("<{length}>"),
             Response::Unreadable(_, cause) => panic!("{cause}"),
         };
         text.push_str(&word);
@@ -179,6 +180,7 @@ fn serves_only_its_source_to_the_token_holder(engine: EngineKind) {
 
     let open = |token: &str| Request::Open {
         token: token.to_owned(),
+        holes: false,
     };
     let list = |n: usize, path: &str, recursive| Request::List {
         backup: ids[n].into(),
@@ -282,6 +284,7 @@ fn database_is_listed_with_the_path_of_its_log(engine: EngineKind) {
         (
             Request::Open {
                 token: "token".into(),
+                holes: false,
             },
             "",
         ),
@@ -305,6 +308,7 @@ impl Client {
         let mut this = Self(BufReader::new(TcpStream::connect(&mover.address).unwrap()));
         this.ask(&Request::Open {
             token: "token".into(),
+            holes: false,
         });
         this
     }
@@ -557,7 +561,7 @@ fn session_ends_while_its_client_is_silent() {
     let mut client = TcpStream::connect(&mover.address);
     if let Ok(stream) = &mut client {
         let token = "token".to_owned();
-        let _ = send(stream, &Request::Open { token });
+        let _ = send(stream, &Request::Open { token, holes: false });
     }
 
     let log = mover.remaining_log();
@@ -585,7 +589,7 @@ fn session_with_revoked_keys_cannot_be_opened(engine: EngineKind) {
     let open = || {
         let mut stream = BufReader::new(TcpStream::connect(&mover.address).unwrap());
         let token = "token".to_owned();
-        ask(&mut stream, &[], &Request::Open { token })
+        ask(&mut stream, &[], &Request::Open { token, holes: false })
     };
     assert_eq!(open(), "");
 
@@ -603,4 +607,23 @@ fn restic_session_with_revoked_keys_cannot_be_opened() {
 #[ignore = "slow, needs kopia"]
 fn kopia_session_with_revoked_keys_cannot_be_opened() {
     session_with_revoked_keys_cannot_be_opened(EngineKind::Kopia);
+}
+
+#[test]
+fn zeros_are_sent_as_holes_only_to_a_client_that_understands_them() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("source/zeros"), [0; 3]).unwrap();
+    let backup = fixture.back_up(0..1).remove(0).snapshot_id;
+    let mover = Mover::start(&fixture, session(3600));
+
+    let path = "zeros".to_owned();
+    let read = Request::Read { backup, path };
+    for (open, expected) in [
+        (json!({ "token": "token" }), "zeros:\0\0\0"),
+        (json!({ "token": "token", "holes": true }), "zeros:<3>"),
+    ] {
+        let mut stream = BufReader::new(TcpStream::connect(&mover.address).unwrap());
+        assert_eq!(ask(&mut stream, &[], &json!({ "open": open })), "");
+        assert_eq!(ask(&mut stream, &[], &read), expected);
+    }
 }

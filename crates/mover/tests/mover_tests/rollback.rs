@@ -5,6 +5,7 @@ mod cost;
 mod damage;
 mod exclusions;
 mod faithful;
+mod holes;
 mod limits;
 mod metadata;
 mod metadata_lifetime;

@@ -236,6 +236,13 @@ impl Fixture {
         self.prepared(spec, Command::new(env!("CARGO_BIN_EXE_holdfast-mover")))
     }
 
+    /// Runs a shell `script` in which `$0` is the mover.
+    pub fn command_in_shell(&self, script: &str, spec: &MoverJobSpec) -> Command {
+        let mut command = Command::new("sh");
+        command.args(["-c", script, env!("CARGO_BIN_EXE_holdfast-mover")]);
+        self.prepared(spec, command)
+    }
+
     /// Mounts the repository read-only, which also restricts root.
     pub fn command_read_only(&self, spec: &MoverJobSpec) -> Command {
         let script = "mount --bind \"$1\" \"$1\" && mount -o remount,ro,bind \"$1\" && exec \"$2\"";

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::{self, Seek as _, Write as _};
 #[cfg(unix)]
 use std::os::unix::fs::symlink;
 #[cfg(windows)]
@@ -15,11 +15,14 @@ use std::path::{Component, Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use holdfast_protocol::browse::{File, Kind};
 use holdfast_protocol::text::is_shown_as;
+use holdfast_protocol::zeros::is_zero;
 
 use super::protocol::Sink;
 
 /// Maximum bytes of a link's target.
 const LINK_LIMIT: u64 = 4096;
+/// The usual unit of a hole.
+const BLOCK_BYTES: usize = 4096;
 /// The mode bits that are copied from a backup.
 #[cfg(unix)]
 const KEPT_MODE_BITS: u32 = 0o755;
@@ -190,9 +193,9 @@ impl Sink for Download {
             .context("the session sent unexpected data")?;
 
         match contents {
-            Contents::File(handle) => handle
-                .write_all(bytes)
-                .with_context(|| format!("cannot write {path:?}"))?,
+            Contents::File(handle) => {
+                write_sparse(handle, bytes).with_context(|| format!("cannot write {path:?}"))?
+            }
             Contents::LinkTarget(target) => target.extend_from_slice(bytes),
         }
         Ok(())
@@ -208,6 +211,25 @@ impl Drop for Download {
             let _ = fs::remove_file(current.path);
         }
     }
+}
+
+/// Appends `bytes` to a new file, with holes for its blocks of zeros.
+fn write_sparse(file: &mut fs::File, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let is_hole = is_zero(&bytes[..bytes.len().min(BLOCK_BYTES)]);
+        let run = bytes
+            .chunks(BLOCK_BYTES)
+            .take_while(|block| is_zero(block) == is_hole);
+        let (run, rest) = bytes.split_at(run.map(<[u8]>::len).sum());
+        if is_hole {
+            let end = file.seek(io::SeekFrom::Current(run.len() as i64))?;
+            file.set_len(end)?;
+        } else {
+            file.write_all(run)?;
+        }
+        bytes = rest;
+    }
+    Ok(())
 }
 
 /// Creates a file that only the user can read. Fails if anything, even a symlink, has that path.

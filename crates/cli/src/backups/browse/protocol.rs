@@ -4,6 +4,7 @@ use std::fmt;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_protocol::browse::{Backup, Change, FRAME_LIMIT, File, Request, Response, Wanted, send};
+use holdfast_protocol::zeros;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 
 use crate::client::text::printable;
@@ -76,7 +77,7 @@ impl Client {
     pub async fn open(stream: DuplexStream, token: &str) -> Result<Self> {
         let mut client = Self(BufReader::new(stream));
         let token = token.to_owned();
-        client.collect(Request::Open { token }).await?;
+        client.collect(Request::Open { token, holes: true }).await?;
         Ok(client)
     }
 
@@ -200,6 +201,12 @@ impl Client {
                 buffer.resize(length, 0_u8);
                 self.0.read_exact(&mut buffer).await.context(Disconnected)?;
                 sink.write(&buffer)?;
+            } else if let Response::Hole(length) = response {
+                ensure!(length <= FRAME_LIMIT as u64 && length <= left, WRONG_SIZE);
+                left -= length;
+                zeros::parts(length).try_for_each(|part| sink.write(part))?;
+                // Many holes arrive at once. The caller must be able to cancel, or to pass the zeros on.
+                tokio::task::yield_now().await;
             }
         }
 

@@ -46,10 +46,18 @@ async fn download(to: &Path, entries: &[(&str, Kind, &str)], cut: usize) -> Resu
     let mut answer: Vec<u8> = Vec::new();
     send(&mut answer, &Response::Done)?;
     for (path, kind, contents) in entries {
-        send(&mut answer, &Response::File(file(path, *kind, contents)))?;
-        for byte in contents.bytes() {
-            send(&mut answer, &Response::Data(1))?;
-            answer.push(byte);
+        let file = File {
+            fingerprint: String::new(),
+            ..file(path, *kind, contents)
+        };
+        send(&mut answer, &Response::File(file))?;
+        for run in contents.as_bytes().chunk_by(|a, b| (*a, *b) == (0, 0)) {
+            if run[0] == 0 {
+                send(&mut answer, &Response::Hole(run.len() as u64))?;
+            } else {
+                send(&mut answer, &Response::Data(1))?;
+                answer.push(run[0]);
+            }
         }
     }
     send(&mut answer, &Response::Done)?;
@@ -86,6 +94,19 @@ async fn download_writes_a_tree_without_dangerous_modes() {
     let metadata = fs::metadata(to.join("sub/a")).unwrap();
     assert_eq!(metadata.permissions().mode() & 0o7777, 0o755);
     assert_eq!(metadata.modified().unwrap(), std::time::UNIX_EPOCH);
+}
+
+#[tokio::test]
+async fn download_leaves_holes_for_zeros() {
+    let directory = tempfile::tempdir().unwrap();
+    let to = directory.path().join("new");
+    let contents = ["", "a", "b", ""].join(&"\0".repeat(500_000));
+
+    download(&to, &[("top", Kind::File, &contents)], 0).await.unwrap();
+
+    assert!(fs::read_to_string(&to).unwrap() == contents);
+    let blocks = std::os::unix::fs::MetadataExt::blocks(&fs::metadata(&to).unwrap());
+    assert!(blocks * 512 < 500_000, "{blocks}");
 }
 
 #[tokio::test]

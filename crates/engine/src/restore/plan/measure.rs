@@ -5,12 +5,11 @@ use super::Request;
 use super::links::{ExistingLinks, LinkGroup};
 use crate::restore::PlanError;
 use crate::restore::download::Downloader;
-use crate::restore::source::{Chunk, MAX_CHUNK_BYTES, Source};
 use crate::restore::target::Handle;
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
 use fiemap::{Fiemap, FiemapExtentFlags};
 use rustix::fs::OFlags;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -30,7 +29,6 @@ const MAX_SHARED_RANGES: usize = 1 << 20;
 pub(super) fn zero_bytes(request: &Request<'_>, links: &ExistingLinks) -> Result<u64, PlanError> {
     let source = &*request.source;
     let downloader = Downloader::new(source, request.options.parallel, request.options.loss());
-    let mut is_zero = HashMap::new();
     let mut groups = HashSet::new();
     let mut bytes = 0_u64;
 
@@ -47,26 +45,13 @@ pub(super) fn zero_bytes(request: &Request<'_>, links: &ExistingLinks) -> Result
             });
             let files: Vec<_> = entries.iter().collect();
 
-            for extents in downloader.extents(&files)?.into_iter().flatten() {
-                // Testing every chunk would hash as many bytes as the backup has.
-                let runs = extents.chunk_by(|a, b| a.chunk == b.chunk);
-                for run in runs.filter(|run| run.len() > 1) {
-                    let chunk = &run[0].chunk;
-                    if *is_zero
-                        .entry(chunk.clone())
-                        .or_insert_with(|| has_only_zeros(source, chunk))
-                    {
-                        bytes = bytes.saturating_add(chunk.length * run.len() as u64);
-                    }
-                }
+            let extents = downloader.extents(&files)?.into_iter().flatten().flatten();
+            for extent in extents.filter(|extent| extent.is_zeros) {
+                bytes = bytes.saturating_add(extent.chunk.length);
             }
             Ok(())
         })?;
     Ok(bytes)
-}
-
-fn has_only_zeros(source: &dyn Source, chunk: &Chunk) -> bool {
-    chunk.length <= MAX_CHUNK_BYTES && source.matches(chunk, &vec![0; chunk.length as usize])
 }
 
 /// The bytes of the `files` in the target `to` that deleting all of them does not free, because clones or snapshots

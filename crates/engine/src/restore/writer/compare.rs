@@ -8,6 +8,7 @@ use crate::EngineError;
 use crate::restore::download::{Destination, Extent};
 use crate::restore::local::has_size_and_time;
 use crate::restore::plan::{Action, Step};
+use holdfast_protocol::zeros::is_zero;
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -66,8 +67,13 @@ struct ByteComparison<'a> {
 impl Destination for ByteComparison<'_> {
     fn write(&self, index: usize, bytes: &[u8]) -> Result<(), EngineError> {
         let (step, extent) = self.extents[index];
-        let existing = open_existing(self.writer, step).and_then(|local| local.read(extent));
-        if existing.as_deref() != Some(bytes) {
+        let is_equal = open_existing(self.writer, step).is_some_and(|local| {
+            if is_zero(bytes) {
+                return local.has_zeros(extent);
+            }
+            local.read(extent).as_deref() == Some(bytes)
+        });
+        if !is_equal {
             self.different.lock().insert(step.path.clone());
         }
         Ok(())

@@ -8,7 +8,7 @@ use crate::backup::survey::allocated;
 use crate::files::{FileKind, OwnerAndMode};
 use crate::restore::Attribute;
 use crate::restore::download::Extent;
-use crate::restore::local::{LocalFile, has_size, has_type};
+use crate::restore::local::{LocalFile, has_size, has_type, is_hole};
 use crate::restore::plan::{Method, Step, Update};
 use crate::restore::target::{Handle, OWNER_READ_WRITE};
 use parking_lot::Mutex;
@@ -192,6 +192,11 @@ impl<'a> PendingFile<'a> {
                 return Ok(None);
             }
 
+            if extent.is_zeros && self.step.entry.is_file() {
+                self.write_zeros(extent.offset, extent.chunk.length)?;
+                return Ok(None);
+            }
+
             // The application may have changed the old file since the comparison.
             if is_local
                 && let Some(bytes) = old.as_ref().and_then(|old| old.read(extent))
@@ -230,11 +235,25 @@ impl<'a> PendingFile<'a> {
     fn copy_all(&self, old: &LocalFile) -> io::Result<()> {
         let size = self.step.entry.size;
         for offset in (0..size).step_by(PIECE_BYTES as usize) {
-            let mut bytes = vec![0; PIECE_BYTES.min(size - offset) as usize];
+            let length = PIECE_BYTES.min(size - offset);
+            if is_hole(&old.handle.0, offset, length) {
+                self.write_zeros(offset, length)?;
+                continue;
+            }
+
+            let mut bytes = vec![0; length as usize];
             old.handle.0.read_exact_at(&mut bytes, offset)?;
             self.write(offset, &bytes)?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::write`] for `length` zeros in a regular file.
+    fn write_zeros(&self, offset: u64, length: u64) -> io::Result<()> {
+        if self.writer.request.options.sparse && self.output()?.has_hole(offset, length) {
+            return self.advance(length);
+        }
+        self.write(offset, &vec![0; length as usize])
     }
 
     /// Stores verified bytes at `offset`, and finishes the entry if they were the last.

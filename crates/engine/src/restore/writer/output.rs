@@ -1,8 +1,9 @@
 //! Writes bytes at any offset of a regular file. Leaves holes for zeros, and skips the blocks that the file already has.
 
 use crate::backup::survey::BLOCK;
-use crate::restore::local::is_zero;
+use crate::restore::local::is_hole;
 use crate::restore::target::{Handle, OWNER_READ_WRITE, is_denied};
+use holdfast_protocol::zeros::is_zero;
 use rustix::fs::{Access, Advice, FallocateFlags, OFlags, fadvise, fallocate};
 use std::ffi::OsStr;
 use std::fs::File;
@@ -97,7 +98,16 @@ impl Output {
 
     /// Like [`Self::write`], but allocates no block that has only zeros.
     pub(super) fn write_sparse(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if is_zero(bytes) && self.has_hole(offset, bytes.len() as u64) {
+            return Ok(());
+        }
         self.update(offset, bytes, is_zero)
+    }
+
+    /// Whether this range is a long hole, and the file has its final size.
+    pub(super) fn has_hole(&self, offset: u64, length: u64) -> bool {
+        length >= PREALLOCATED_FILE_BYTES
+            && (offset >= self.old_size || is_hole(&self.handle.0, offset, length))
     }
 
     pub(super) fn punch_hole(&self, offset: u64, length: u64) -> io::Result<()> {
@@ -105,13 +115,13 @@ impl Output {
         Ok(fallocate(&self.handle.0, flags, offset, length)?)
     }
 
-    fn update(&self, offset: u64, bytes: &[u8], is_hole: fn(&[u8]) -> bool) -> io::Result<()> {
+    fn update(&self, offset: u64, bytes: &[u8], becomes_hole: fn(&[u8]) -> bool) -> io::Result<()> {
         let old = self.read_old(offset, bytes.len());
         let treatment_of = |block: Range<usize>| {
             let new = &bytes[block.clone()];
             if old.get(block.clone()) == Some(new) {
                 Treatment::Skip
-            } else if !is_hole(new) {
+            } else if !becomes_hole(new) {
                 Treatment::Write
             } else if offset + block.start as u64 >= self.old_size {
                 Treatment::Skip
