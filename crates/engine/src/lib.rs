@@ -321,6 +321,14 @@ pub trait Repository: Send {
         self.list()
     }
 
+    /// Like [`Repository::list_source`], but faster. A snapshot that it omits must not be reported as lost.
+    ///
+    /// # Errors
+    /// As for [`Repository::list`].
+    fn list_for_browsing(&self, source: &SourceId) -> Result<Listing, EngineError> {
+        self.list_source(source)
+    }
+
     /// Like [`Repository::list_source`], but may return only the snapshots `ids` if all of them are readable and belong
     /// to `source`.
     ///

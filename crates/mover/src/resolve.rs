@@ -48,13 +48,18 @@ pub(crate) fn run(
 
 /// Lists at least the snapshots that can match the query.
 pub(crate) fn list(repository: &dyn Repository, wanted: &SnapshotQuery) -> Result<Listing, EngineError> {
-    let Some(path) = &wanted.path else {
-        return repository.list();
-    };
-    repository.list_source(&SourceId {
+    match source_of(wanted) {
+        Some(source) => repository.list_source(&source),
+        None => repository.list(),
+    }
+}
+
+/// `None` if the query has no path.
+pub(crate) fn source_of(wanted: &SnapshotQuery) -> Option<SourceId> {
+    Some(SourceId {
         username: wanted.username.clone(),
         hostname: wanted.hostname.clone(),
-        path: path.clone(),
+        path: wanted.path.clone()?,
     })
 }
 

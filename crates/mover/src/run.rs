@@ -255,7 +255,11 @@ fn storage_timeouts(spec: &MoverJobSpec, configured: outage::Timeouts) -> outage
 /// that kopia can open the repository.
 fn connects_on_demand(spec: &MoverJobSpec) -> bool {
     let is_backup = matches!(spec.operation, Operation::Backup { .. });
-    (is_backup && !spec.central) || matches!(spec.operation, Operation::Restore { .. })
+    (is_backup && !spec.central)
+        || matches!(
+            spec.operation,
+            Operation::Restore { .. } | Operation::Browse { .. }
+        )
 }
 
 /// Whether kopia keeps its cache on the Job's cache volume instead of in /tmp. If the pod has no `fsGroup`, a new PVC can be
@@ -279,6 +283,7 @@ fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine>
             throttle: repository.throttle.unwrap_or_default(),
             central: spec.central,
             connects_on_demand: connects_on_demand(spec),
+            may_create: may_create(spec),
         }),
         EngineKind::Restic => Box::new(Restic),
     }

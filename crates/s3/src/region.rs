@@ -36,6 +36,11 @@ pub async fn discover(http: &HttpClient, credential: &AwsCredential, bucket_url:
 #[derive(Deserialize)]
 enum Document {
     LocationConstraint(String),
+    /// SeaweedFS answers with this document.
+    CreateBucketConfiguration {
+        #[serde(rename = "LocationConstraint", default)]
+        region: String,
+    },
     Error {
         #[serde(rename = "Region")]
         region: String,
@@ -44,10 +49,15 @@ enum Document {
 
 fn named_region(header: Option<&str>, body: &[u8]) -> Option<String> {
     let region = match quick_xml::de::from_reader(body) {
-        Ok(Document::LocationConstraint(region)) if region.is_empty() => DEFAULT.to_owned(),
-        // AWS still reports this name for old buckets in Ireland.
-        Ok(Document::LocationConstraint(region)) if region == "EU" => "eu-west-1".to_owned(),
-        Ok(Document::LocationConstraint(region) | Document::Error { region }) => region,
+        Ok(Document::LocationConstraint(region) | Document::CreateBucketConfiguration { region }) => {
+            match region.as_str() {
+                "" => DEFAULT.to_owned(),
+                // AWS still reports this name for old buckets in Ireland.
+                "EU" => "eu-west-1".to_owned(),
+                _ => region,
+            }
+        }
+        Ok(Document::Error { region }) => region,
         Err(_) => header?.to_owned(),
     };
 
@@ -76,6 +86,7 @@ mod tests {
                 Some("eu-west-1"),
             ),
             (None, "<LocationConstraint/>", Some("us-east-1")),
+            (None, "<CreateBucketConfiguration/>", Some("us-east-1")),
             (
                 None,
                 "<Error><Code>x</Code><Region>garage</Region></Error>",

@@ -33,11 +33,12 @@ pub(crate) fn measure<S: Inventory>(
 /// can be read within `timeout`, and the index has all their chunks.
 pub(crate) fn added_bytes<S: Inventory>(
     source: &S,
-    previous: &SnapshotInfo,
+    previous: Option<&SnapshotInfo>,
     snapshot: &SnapshotInfo,
     timeout: Duration,
 ) -> Option<u64> {
-    let sizes = measure_group(source, &[previous, snapshot], Instant::now() + timeout).ok()?;
+    let both: Vec<_> = previous.into_iter().chain([snapshot]).collect();
+    let sizes = measure_group(source, &both, Instant::now() + timeout).ok()?;
     if sizes.iter().any(|measured| measured.lacks_chunks) {
         return None;
     }

@@ -27,9 +27,9 @@ impl Connection {
         self.require_repository()?;
 
         self.shares_cache = !self.settings.central;
-        let (routine, mut known) = self.recall_policy(source);
+        let (listed, mut known) = self.recall_policy(source);
 
-        let manifests = if let Some(manifests) = routine {
+        let manifests = if let Some(manifests) = listed {
             self.check_unique_id("cannot list backups")?;
             manifests
         } else {

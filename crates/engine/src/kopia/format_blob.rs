@@ -30,6 +30,11 @@ pub(super) fn read_with_id(at: &Location) -> Option<(Vec<u8>, RepositoryId)> {
     Some((blob, id))
 }
 
+/// Whether the storage answers that it has no format blob.
+pub(super) fn is_absent(at: &Location) -> bool {
+    read(at, FORMAT_BLOB, ID_TIMEOUT).is_some_and(|blob| blob.is_empty())
+}
+
 /// Implements [`crate::Engine::fingerprint`].
 pub(super) fn fingerprint(at: &Location) -> Option<String> {
     let at = at.with_region();

@@ -113,6 +113,9 @@ pub struct Kopia {
     /// Whether [`Engine::open`] checks the password and writes kopia's config file itself where it can. It then starts no
     /// process, and so does not prove that kopia can open the repository.
     pub connects_on_demand: bool,
+    /// Whether the caller creates a repository that [`Engine::open`] does not find. kopia then need not confirm that there
+    /// is none, because it creates one only in empty storage.
+    pub may_create: bool,
 }
 
 /// An open kopia repository.
@@ -572,6 +575,15 @@ impl Repository for Connection {
 
     fn list_source(&self, source: &SourceId) -> Result<Listing, EngineError> {
         Ok(self.source_manifests(source)?.listing)
+    }
+
+    fn list_for_browsing(&self, source: &SourceId) -> Result<Listing, EngineError> {
+        match self.snapshots_without_kopia(source) {
+            Some(manifests) => self
+                .check_unique_id("cannot list backups")
+                .map(|()| manifests.listing),
+            None => self.list_source(source),
+        }
     }
 
     fn list_including(&self, source: &SourceId, ids: &[&SnapshotId]) -> Result<Listing, EngineError> {

@@ -14,7 +14,6 @@ use holdfast_core::restore::system_directory_rules;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 
 /// A `keep-latest` value that no source reaches.
 const UNLIMITED: u64 = 2_147_483_647;
@@ -539,6 +538,23 @@ pub(super) fn read(session: &Session, source: &SourceId) -> Result<Current, Engi
     })
 }
 
+fn set(session: &Session, source: &SourceId, flags: Vec<String>) -> Result<(), EngineError> {
+    let arguments = ["policy".to_owned(), "set".to_owned(), source.to_string()];
+    let call = Call::new(SET_CONTEXT, Access::ReadWrite, arguments.into_iter().chain(flags));
+    session.run_checked(&call).map(drop)
+}
+
+/// Gives a source without a policy the one that fits if it inherits nothing unusual, which saves reading the policy
+/// twice. [`apply`] must follow, and corrects it otherwise.
+pub(super) fn define(
+    session: &Session,
+    source: &SourceId,
+    options: &BackupOptions,
+) -> Result<(), EngineError> {
+    let usual = EffectivePolicy::default();
+    set(session, source, usual.changes(&usual, options))
+}
+
 /// Disables kopia's retention for `source`, applies the backup options, and returns the effective file policy. Calls
 /// `changed` after it has changed the policy, and before kopia confirms the result.
 ///
@@ -558,9 +574,7 @@ pub(super) fn apply(
         return Ok(own.files);
     }
 
-    let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
-    let arguments = arguments.into_iter().chain(changes).map(OsString::from);
-    session.run_checked(&Call::new(SET_CONTEXT, Access::ReadWrite, arguments))?;
+    set(session, source, changes)?;
     changed();
 
     let now = effective(session, SET_CONTEXT, std::slice::from_ref(&name))?;

@@ -6,7 +6,7 @@
 
 use super::classify::{self, CommandPhase};
 use super::command::{Access, Call};
-use super::{Connection, NOT_EMPTY};
+use super::{Connection, NOT_EMPTY, format_blob};
 use crate::diagnosis::NO_ANSWER_ADVICE;
 use crate::{EngineError, ErrorClass};
 use std::fmt::Display;
@@ -59,9 +59,11 @@ impl Connection {
         Err(EngineError::new(ErrorClass::Unreachable, context, why, &advice))
     }
 
-    /// Fails with [`ErrorClass::NotInitialized`] if [`Self::probe_contents`] finds the storage empty.
+    /// Fails with [`ErrorClass::NotInitialized`] if [`Self::probe_contents`] finds the storage empty, or if a new
+    /// repository is expected and the storage has no format blob.
     pub(super) fn probe(&self, context: &str) -> Result<(), EngineError> {
-        if self.probe_contents(context)? == Probed::Empty {
+        let is_new = self.settings.may_create && format_blob::is_absent(&self.at);
+        if is_new || self.probe_contents(context)? == Probed::Empty {
             let class = ErrorClass::NotInitialized;
             let why = format!("{} contains no repository", self.at);
             return Err(EngineError::new(class, context, why, classify::advice(class)));

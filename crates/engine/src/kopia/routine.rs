@@ -50,6 +50,8 @@ pub(super) struct KnownPolicy {
     policies: Option<String>,
     /// The previous backup's confirmation, if no policy has changed since that backup.
     confirmation: Option<Confirmation>,
+    /// Whether the source is known to have no policy of its own.
+    is_undefined: bool,
     /// The result of `kopia policy show`, if it ran after `policies` was computed.
     pub(super) current: Option<policy::Current>,
 }
@@ -61,6 +63,7 @@ struct SourceState {
     policies: String,
     /// See [`policy::directories_with_rules`].
     directories_with_rules: Vec<String>,
+    has_own_policy: bool,
 }
 
 impl SourceState {
@@ -91,6 +94,10 @@ impl Connection {
             _ => false,
         };
         let found = self.reload_directly()?.manifests(is_wanted).ok()?;
+        // Every repository has a global policy. One that has lost its indexes looks empty, which only kopia may report.
+        if found.is_empty() {
+            return None;
+        }
         let (snapshots, policies): (Vec<_>, Vec<_>) = found.into_iter().partition(Manifest::is_snapshot);
 
         let rows: Option<_> = snapshots.into_iter().map(Manifest::into_snapshot).collect();
@@ -100,11 +107,13 @@ impl Connection {
             let path = policy.labels.as_ref()?.path.as_deref()?;
             Some((path, &policy.data["files"]))
         });
+        let has_own_policy = by_path.clone().any(|(path, _)| path == source.path);
         let directories_with_rules = policy::directories_with_rules(source, by_path);
 
         snapshots.listing.unreadable.is_empty().then(|| SourceState {
             snapshots,
             directories_with_rules,
+            has_own_policy,
             policies: policies_digest(policies),
         })
     }
@@ -114,21 +123,19 @@ impl Connection {
         Some(self.read_source_state(source)?.snapshots)
     }
 
-    /// What is known about the policy of `source` without kopia. Also returns the source's snapshots, but only if the
-    /// previous backup ran under the same policies.
+    /// What is known about the policy of `source` without kopia, and the source's snapshots.
     pub(super) fn recall_policy(&self, source: &SourceId) -> (Option<Manifests>, KnownPolicy) {
         let Some(state) = self.source_state(source) else {
             return (None, KnownPolicy::default());
         };
 
-        let confirmation = state.confirmation(source);
-        let routine = confirmation.is_some().then_some(state.snapshots);
         let known = KnownPolicy {
+            confirmation: state.confirmation(source),
             policies: Some(state.policies),
-            confirmation,
+            is_undefined: !state.has_own_policy,
             current: None,
         };
-        (routine, known)
+        (Some(state.snapshots), known)
     }
 
     /// The file policy that a safety backup of `source` would have. Asks kopia unless the previous backup has recorded it.
@@ -174,6 +181,13 @@ impl Connection {
         }
 
         let source = &request.source;
+        let mut policies = known.policies;
+        let mut read_again = || policies = self.source_state(source).map(|state| state.policies);
+        if known.is_undefined && !is_device {
+            policy::define(&self.session, source, &request.options)?;
+            read_again();
+        }
+
         let current = match known.current {
             Some(current) => current,
             None => policy::read(&self.session, source)?,
@@ -185,8 +199,6 @@ impl Connection {
         };
 
         let inherited = current.inherited_rules();
-        let mut policies = known.policies;
-        let mut read_again = || policies = self.source_state(source).map(|state| state.policies);
         let mut files = apply(&self.session, source, &request.options, current, &mut read_again)?;
         files.directories_with_rules = self.directories_with_rules(source)?;
         Ok(Confirmation {
@@ -197,9 +209,9 @@ impl Connection {
         })
     }
 
-    /// Implements [`Self::read_back`] without kopia. `None` unless the new snapshot has a predecessor, and no other
-    /// snapshot of `source` has appeared or disappeared since the listing `before`. If the files have changed, the index
-    /// must also have all chunks of both snapshots.
+    /// Implements [`Self::read_back`] without kopia. `None` if another snapshot of `source` has appeared or
+    /// disappeared since the listing `before`. If the files have changed, the index must also have all chunks of the new
+    /// snapshot and of its predecessor.
     pub(super) fn read_back_directly(
         &self,
         source: &SourceId,
@@ -208,9 +220,6 @@ impl Connection {
     ) -> Option<(SnapshotInfo, Listing)> {
         let earlier = before.snapshots.iter().filter(|other| other.source == *source);
         let earlier: BTreeSet<_> = earlier.map(|other| &other.id).collect();
-        if earlier.is_empty() {
-            return None;
-        }
 
         let after = self.source_state(source)?.snapshots.listing;
         let mut created = after.snapshots.iter().find(|found| is_created(found))?.clone();
@@ -222,7 +231,7 @@ impl Connection {
         let added = if checks::is_unchanged(&created, &after) {
             checks::added_metadata(&created, &after)
         } else {
-            let previous = checks::previous(&created, &after)?;
+            let previous = checks::previous(&created, &after);
             crate::check::added_bytes(&self.open_reader().ok()?, previous, &created, MEASUREMENT_TIMEOUT)?
         };
         created.sizes.as_mut()?.bytes_new = Some(added);

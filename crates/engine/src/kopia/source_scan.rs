@@ -17,10 +17,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Keeps the names small enough for a termination message.
 const IGNORE_FILES_LIMIT: usize = 3;
+/// The entries of one directory that are held in memory together.
+const BATCH_ENTRIES: usize = 1_024;
 
 /// Whether an application may change the source while kopia reads it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -222,8 +224,11 @@ impl Scan<'_> {
         let is_root = path == root;
 
         let mut records = metadata::Directory::new();
-        if let Ok(metadata) = path.metadata() {
-            self.record(OsString::new(), &path.join(""), &metadata, &mut records, false);
+        if let Ok(metadata) = path.metadata()
+            && let record = Record::read(&path.join(""), &metadata, self.device)
+            && record.is_needed("".as_ref())
+        {
+            records.insert(OsString::new(), record);
         }
         let passes_on_acl = metadata::passes_on_acl(&records);
         if !is_root && !passes_on_acl {
@@ -231,17 +236,21 @@ impl Scan<'_> {
         }
         let mut altered_names = HashSet::new();
         let mut entries = 0;
-        for entry in fs::read_dir(&directory.path).into_iter().flatten().flatten() {
+        for Listed {
+            path,
+            is_dir,
+            is_ignored,
+            details,
+        } in self.list(directory)
+        {
             entries += 1;
-            let path = entry.path();
-            let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
             // Comparing every path with the system directories would take a tenth of the scan's time.
             let is_system = is_in_system || (is_root && self.is_system(&path));
             if !is_system {
                 self.check.check_name(&path)?;
             }
 
-            if directory.ignores(&path, is_dir) {
+            if is_ignored {
                 if !is_system {
                     found.excluded.get_or_insert_with(|| display(root, &path));
                 }
@@ -252,8 +261,11 @@ impl Scan<'_> {
             if !is_root && !is_dir && !is_system && path.ends_with(IGNORE_FILE) {
                 found.ignore_files.push(display(root, &path));
             }
-            if let Ok(metadata) = entry.metadata() {
-                self.record(entry.file_name(), &path, &metadata, &mut records, passes_on_acl);
+            if let Some((metadata, record)) = details {
+                let name = path.file_name().unwrap_or_default();
+                if passes_on_acl || record.is_needed(name) {
+                    records.insert(name.to_owned(), record);
+                }
                 if !is_system && !self.is_too_large(&metadata) {
                     found.survey.add(&path, &metadata, self.risk);
                 }
@@ -303,17 +315,39 @@ impl Scan<'_> {
         }
     }
 
-    fn record(
-        &self,
-        name: OsString,
-        path: &Path,
-        found: &Metadata,
-        records: &mut metadata::Directory,
-        always: bool,
-    ) {
-        let record = Record::read(path, found, self.device);
-        if always || record.is_needed(&name) {
-            records.insert(name, record);
-        }
+    /// The entries of a directory. They are read in parallel, because one directory can hold most of a volume.
+    fn list(&self, directory: &Directory) -> impl Iterator<Item = Listed> {
+        let read = |entry: fs::DirEntry| {
+            let path = entry.path();
+            let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            let is_ignored = directory.ignores(&path, is_dir);
+            let metadata = (!is_ignored).then(|| entry.metadata().ok()).flatten();
+            let record = metadata
+                .as_ref()
+                .map(|found| Record::read(&path, found, self.device));
+            Listed {
+                path,
+                is_dir,
+                is_ignored,
+                details: metadata.zip(record),
+            }
+        };
+
+        let mut entries = fs::read_dir(&directory.path).into_iter().flatten().flatten();
+        let batches = std::iter::from_fn(move || {
+            let batch: Vec<_> = entries.by_ref().take(BATCH_ENTRIES).collect();
+            (!batch.is_empty()).then(|| batch.into_par_iter().map(read).collect::<Vec<_>>())
+        });
+        batches.flatten()
     }
+}
+
+/// An entry of a directory.
+struct Listed {
+    path: PathBuf,
+    is_dir: bool,
+    /// Whether one of the policy's rules excludes it.
+    is_ignored: bool,
+    /// `None` if it is ignored or unreadable.
+    details: Option<(Metadata, Record)>,
 }

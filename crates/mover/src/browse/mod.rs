@@ -40,8 +40,11 @@ pub(crate) fn run(
     })?;
 
     // Each connection sees the current snapshots. The index is read afterwards, so that it covers all of them.
-    accept_until_idle(&listener, session, || {
-        let mut listing = resolve::list(repository, source)?;
+    accept_until_idle(&listener, session, |holes| {
+        let mut listing = match resolve::source_of(source) {
+            Some(source) => repository.list_for_browsing(&source)?,
+            None => repository.list()?,
+        };
         listing
             .snapshots
             .retain(|snapshot| is_served(snapshot, source, session, clusters));
@@ -50,6 +53,7 @@ pub(crate) fn run(
             reader: repository.reader()?,
             source,
             cluster,
+            holes,
         })
     });
 
@@ -61,7 +65,7 @@ pub(crate) fn run(
 fn accept_until_idle<'a>(
     listener: &TcpListener,
     session: &Session,
-    open_view: impl Fn() -> Result<View<'a>, EngineError>,
+    open_view: impl Fn(bool) -> Result<View<'a>, EngineError>,
 ) {
     let idle = Duration::from_secs(session.idle_seconds);
 
@@ -78,9 +82,9 @@ fn accept_until_idle<'a>(
             connections.retain(|connection| !connection.is_finished());
             if connections.len() < MAX_CONNECTIONS
                 && let Ok((stream, _)) = listener.accept()
-                && let Ok(input) = authenticate(stream, &session.token_hash)
+                && let Ok((input, holes)) = authenticate(stream, &session.token_hash)
             {
-                let opened = open_view();
+                let opened = open_view(holes);
                 connections.push(scope.spawn(move || serve(input, opened, idle)));
             } else {
                 thread::sleep(ACCEPT_INTERVAL);
@@ -106,7 +110,8 @@ fn is_served(snapshot: &SnapshotInfo, source: &SnapshotQuery, session: &Session,
         && (session.other_clusters || is_ours || source.snapshot_id.as_ref() == Some(&snapshot.id))
 }
 
-fn authenticate(stream: TcpStream, token_hash: &str) -> io::Result<BufReader<TcpStream>> {
+/// Also returns whether the client understands holes.
+fn authenticate(stream: TcpStream, token_hash: &str) -> io::Result<(BufReader<TcpStream>, bool)> {
     stream.set_nonblocking(false)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(AUTHENTICATION_TIMEOUT))?;
@@ -114,8 +119,10 @@ fn authenticate(stream: TcpStream, token_hash: &str) -> io::Result<BufReader<Tcp
     let mut input = BufReader::new(stream);
     let request: Request = receive(&mut input)?;
     // The hash is public, so the comparison need not take constant time.
-    if matches!(&request, Request::Open { token } if digest(token.as_bytes()) == token_hash) {
-        return Ok(input);
+    if let Request::Open { token, holes } = request
+        && digest(token.as_bytes()) == token_hash
+    {
+        return Ok((input, holes));
     }
 
     log("rejected a connection without the session's token");

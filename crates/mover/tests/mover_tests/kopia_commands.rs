@@ -43,7 +43,8 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
     fixture.unique_id.clone_from(&created.outcome().unique_id);
 
     let items = vec![fixture.item_of_copy("first")];
-    assert_eq!(fixture.run(Operation::Backup { items }).class(), None);
+    let first = "policy set, policy show, snapshot create";
+    assert_commands(&fixture, Operation::Backup { items }, first);
     let items = vec![fixture.item_of_copy("unchanged")];
     let taken = assert_commands(&fixture, Operation::Backup { items }, "snapshot create")
         .taken()

@@ -14,8 +14,8 @@ use std::fs;
 use std::process::Command;
 
 const ROUTINE: &str = "snapshot create";
-/// kopia confirms the policy, which needs no change, and lists the backups before the snapshot.
-const CONFIRMED_AGAIN: &str = "policy show, snapshot create, snapshot list";
+/// kopia confirms the policy, which needs no change.
+const CONFIRMED_AGAIN: &str = "policy show, snapshot create";
 
 fn backup(item: BackupItem) -> Operation {
     Operation::Backup { items: vec![item] }
@@ -89,7 +89,7 @@ fn changed_kopia_policy_is_confirmed_again() {
     }
 
     kopia(&fixture, &["policy", "set", &own, "--keep-latest=1"]);
-    let repaired = "policy set, policy show, policy show, snapshot create, snapshot list";
+    let repaired = "policy set, policy show, policy show, snapshot create";
     back_up(&fixture, fixture.item("repaired"), repaired);
     back_up(&fixture, fixture.item("routine"), ROUTINE);
     assert_eq!(manifests(&fixture).len(), 9, "kopia has expired no backup");
@@ -136,6 +136,20 @@ fn scan_gets_the_rules_that_kopia_confirmed() {
             .unwrap()
             .contains("the repository's own ignore rules")
     );
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn first_backup_corrects_its_policy_for_inherited_settings() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    connect(&fixture);
+    let global = ["--add-ignore=/sub", "--ignore-file-errors=true"];
+    kopia(&fixture, &[&["policy", "set", "--global"], &global[..]].concat());
+
+    let mut item = fixture.item("first");
+    item.options.ignore = Some(vec!["/other".to_owned()]);
+    let corrected = "policy set, policy set, policy show, policy show, snapshot create";
+    assert_eq!(back_up(&fixture, item, corrected).size_bytes, 1000);
 }
 
 #[test]
@@ -224,7 +238,7 @@ fn only_kopia_says_that_an_older_backup_has_disappeared() {
     assert!(commands.contains("snapshot list"), "{commands}");
 }
 
-/// The config file of the first `snapshot list` of a mover, without the values that are Go's defaults.
+/// The config file with which a mover reads, without the values that are Go's defaults.
 fn config_of(fixture: &Fixture, mut command: Command) -> Value {
     fn remove_defaults(value: &mut Value) {
         let Value::Object(fields) = value else { return };
@@ -234,7 +248,7 @@ fn config_of(fixture: &Fixture, mut command: Command) -> Value {
 
     let copy = fixture.path("copied.config");
     let script = format!(
-        r#"case "$*" in *'snapshot list'*) cp "$KOPIA_CONFIG_PATH" '{}'; esac"#,
+        r#"case "$*" in *'snapshot list'*|*'policy show'*) cp "$KOPIA_CONFIG_PATH" '{}'; esac"#,
         copy.display()
     );
     command.env("KOPIA_BIN", program(fixture, &script));
