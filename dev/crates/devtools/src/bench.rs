@@ -58,8 +58,8 @@ enum Name {
     Account,
     /// Memory and log output that unauthenticated requests cause on each of the operator's ports.
     Requests,
-    /// Backup and restore of 100,000 small files and of a 2 GiB file, compared with the restic and kopia CLIs, and the
-    /// time of the plugin's commands. Needs 9 GiB of disk.
+    /// Every operation on volumes of several shapes, compared with the restic and kopia CLIs, and the time of the
+    /// plugin's commands. Needs 9 GiB of disk.
     DataPath,
 }
 

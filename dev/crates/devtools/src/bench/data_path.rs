@@ -3,6 +3,7 @@
 
 mod application;
 mod commands;
+mod engine_cli;
 mod everyday;
 mod files;
 mod latency;
@@ -11,6 +12,8 @@ pub mod process;
 mod repository;
 mod rollback;
 mod rollback_jobs;
+mod session;
+mod shapes;
 
 use std::path::{Path, PathBuf};
 
@@ -24,6 +27,7 @@ use super::report::{Goal, Metric, Report};
 use crate::cluster;
 use latency::Data;
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
+use shapes::Shape;
 
 const FILES: u32 = 100_000;
 const LARGE_MEBIBYTES: u32 = 2 * 1024;
@@ -35,11 +39,13 @@ const ENGINES: [(&str, EngineKind); 2] = [("restic", EngineKind::Restic), ("kopi
 pub struct Limits {
     /// Peak resident memory of the mover and its child processes.
     mover_mebibytes: u32,
-    /// The multiple of the CLI's time that the mover may take for small files.
+    /// The factor by which any cost of an operation may grow with ten times the input.
+    tenfold_growth: f64,
+    /// The multiple of the CLI's time that a backup may take.
     seconds_ratio: f64,
-    /// The same multiple for a first Restic backup.
-    first_restic_backup_ratio: f64,
-    /// The multiple of the CLI's time that a Kopia restore from S3 may take.
+    /// The same multiple for a Kopia restore or download from S3.
+    restore_ratio_kopia: f64,
+    /// The same multiple for small files that kopia supplies.
     small_files_restore_ratio_kopia: f64,
     /// The same multiple at 50 ms per request, for a large file or a block volume.
     latency_ratio_restic: f64,
@@ -70,6 +76,9 @@ pub struct Limits {
     /// The kopia processes and the S3 requests of a Kopia backup of one changed file.
     small_backup_kopia_processes: f64,
     small_backup_requests_kopia: f64,
+    /// The same for the creation of a repository and its first backup.
+    first_backup_kopia_processes: f64,
+    first_backup_requests_kopia: f64,
     /// The index files and packs that a backup with a persistent cache downloads although the previous one did.
     repeated_downloads: f64,
 }
@@ -78,7 +87,7 @@ pub struct Limits {
 // The default group id collides with the parent's `Args`.
 #[group(id = "data-path")]
 pub struct Args {
-    /// For `data-path`: number of small files.
+    /// For `data-path`: number of small files in the parts `pack-order` and `restore-memory`.
     #[arg(long, default_value_t = FILES)]
     files: u32,
     /// For `data-path`: MiB of the large file.
@@ -103,15 +112,11 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     };
     let runs = harness.runs;
     for (name, engine) in ENGINES {
-        part(&format!("small-s3-{name}"), &|| {
-            small_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
-        });
-        part(&format!("unchanged-s3-{name}"), &|| {
-            unchanged_files(&fixtures.on_s3(engine)?, args.files, runs, limits)
-        });
-        part(&format!("metadata-s3-{name}"), &|| {
-            files_with_metadata(&fixtures.on_s3(engine)?, args.files, runs, limits)
-        });
+        for (shape_name, shape) in Shape::ALL {
+            part(&format!("shapes-{shape_name}-{name}"), &|| {
+                shapes::measure(&fixtures.on_s3(engine)?, shape, runs, limits)
+            });
+        }
         part(&format!("large-{name}"), &|| {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)
@@ -134,6 +139,9 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     let kopia = EngineKind::Kopia;
     part("restore-memory-kopia", &|| {
         restore_memory(&fixtures.in_scratch(kopia)?, args.files, runs, limits)
+    });
+    part("everyday-first", &|| {
+        everyday::first_backup(fixtures.on_s3(kopia)?, runs, limits)
     });
     part("everyday-backup", &|| {
         everyday::small_backup(fixtures.on_s3(kopia)?, runs, limits)
@@ -270,73 +278,19 @@ impl Fixtures<'_> {
     }
 }
 
-fn small_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
-    files::write_small(&setup.source(), count)?;
-    let restore_ratio = match setup.engine {
-        EngineKind::Kopia => limits.small_files_restore_ratio_kopia,
-        EngineKind::Restic => limits.seconds_ratio,
-    };
-    let first_backup_ratio = match setup.engine {
-        EngineKind::Kopia => limits.seconds_ratio,
-        EngineKind::Restic => limits.first_restic_backup_ratio,
-    };
-
-    let steps = [
-        ("First backup", Operation::Backup, Some(first_backup_ratio)),
-        ("Restore", Operation::Restore, Some(restore_ratio)),
-    ];
-    compare_with_cli(setup, &steps, runs, limits)
-}
-
-/// The runs share one first backup, which takes several times as long as each of them.
-fn unchanged_files(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
-    files::write_small(&setup.source(), count)?;
-    let unchanged = ("Unchanged backup", Operation::Backup, Some(limits.seconds_ratio));
-
-    let mut steps = vec![("First backup", Operation::Backup, None)];
-    steps.extend(std::iter::repeat_n(unchanged, runs));
-    compare_with_cli(setup, &steps, 1, limits)
-}
-
-/// kopia's CLI neither stores nor restores this metadata, so its ratios have no goal.
-fn files_with_metadata(setup: &Setup, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
-    files::write_small(&setup.source(), count)?;
-    files::add_metadata(&setup.source(), count)?;
-    let steps = [
-        ("First backup", Operation::Backup, None),
-        ("Unchanged backup", Operation::Backup, None),
-        ("Restore", Operation::Restore, None),
-    ];
-    compare_with_cli(setup, &steps, runs, limits)
-}
-
+/// Runs a backup and a restore with the mover and then with the CLI, in new repositories for each run.
 fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Result<Report> {
     files::write_large(&setup.source(), mebibytes)?;
-    let steps = [
-        ("Backup", Operation::Backup, None),
-        ("Restore", Operation::Restore, None),
-    ];
-    compare_with_cli(setup, &steps, runs, limits)
-}
 
-/// Runs each step with the mover and then with the CLI, in new repositories for each run. A step has a name, an operation
-/// and an optional limit for the ratio of the two times.
-fn compare_with_cli(
-    setup: &Setup,
-    steps: &[(&str, Operation, Option<f64>)],
-    runs: usize,
-    limits: &Limits,
-) -> Result<Report> {
     let mut report = Report::default();
     for _ in 0..runs {
         let mut ours = Repository::create(setup, Client::Mover)?;
         let mut baseline = Repository::create(setup, Client::Cli)?;
         let mut peaks = [0.0_f64; 2];
-        for &(name, operation, limit) in steps {
+        for (name, operation) in [("Backup", Operation::Backup), ("Restore", Operation::Restore)] {
             let mover = ours.measure(operation)?;
             let cli = baseline.measure(operation)?;
-            sample_ratio(&mut report, name, "s", mover.seconds, cli.seconds).goal =
-                limit.map(Goal::MedianAtMost);
+            sample_ratio(&mut report, name, "s", mover.seconds, cli.seconds);
             peaks = [peaks[0].max(mover.mebibytes), peaks[1].max(cli.mebibytes)];
         }
         report

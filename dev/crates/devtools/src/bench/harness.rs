@@ -117,7 +117,7 @@ impl Harness {
     /// Prints and saves the report of `part`. An error or a missed goal fails the command at the end.
     pub fn finish(&self, part: &str, report: Result<Report>) {
         let published = report.and_then(|report| {
-            let text = format!("{part}\n\n{}", report.table());
+            let text = format!("{part}\n\n{}\n{}", report.table(), report.details);
             println!("\n{text}");
             for metric in report.metrics.iter().filter(|metric| metric.missed()) {
                 self.problems

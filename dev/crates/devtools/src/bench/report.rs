@@ -63,6 +63,8 @@ impl Metric {
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     pub metrics: Vec<Metric>,
+    /// Markdown that follows the table.
+    pub details: String,
 }
 
 impl Report {

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::files::{FILE_BYTES, FILES};
 use super::latency::connect_through;
@@ -18,6 +19,23 @@ use crate::s3_proxy::Proxy;
 /// The sources of the shared repository, and the files of each.
 const SOURCES: usize = 30;
 const FILES_PER_SOURCE: u32 = 300;
+
+/// Creates a repository, and takes its first backup.
+pub(super) fn first_backup(mut setup: Setup, runs: usize, limits: &Limits) -> Result<Report> {
+    let goals = Goals {
+        processes: limits.first_backup_kopia_processes,
+        requests: limits.first_backup_requests_kopia,
+    };
+    let calls = prepare(&mut setup)?;
+    let proxy = Proxy::default();
+    let server = setup.s3.as_ref().context("the benchmark has no S3 server")?;
+    let endpoint = proxy.listen(Ipv4Addr::LOCALHOST, server.address)?;
+
+    count(&calls, runs, goals, || {
+        Repository::create_at(&setup, Client::Mover, Some(endpoint))?.measure(Operation::Backup)?;
+        Ok(proxy.take_traffic().requests)
+    })
+}
 
 /// Backs up one changed file. A nightly backup to a namespace's own repository has no persistent cache.
 pub(super) fn small_backup(setup: Setup, runs: usize, limits: &Limits) -> Result<Report> {
@@ -60,18 +78,30 @@ fn after_one_change(
     goals: Goals,
     work: impl Fn(&mut Volume<'_>) -> Result<u32>,
 ) -> Result<Report> {
+    let calls = prepare(&mut setup)?;
+    let mut volume = Volume::back_up(&setup)?;
+    count(&calls, runs, goals, || {
+        change_one_file(&setup.source())?;
+        work(&mut volume)
+    })
+}
+
+/// Writes a small volume. Returns the file that gets a line for each kopia process.
+fn prepare(setup: &mut Setup) -> Result<PathBuf> {
     files::write_many(&setup.source(), 0..FILES, |_| FILE_BYTES as usize)?;
     let calls = setup.directory.path().join("calls");
     setup.cli = counting_wrapper(&setup.cli, &calls)?;
-    let mut volume = Volume::back_up(&setup)?;
+    Ok(calls)
+}
 
+/// Records the `calls` of each run of `work`, and the number of requests that it returns.
+fn count(calls: &Path, runs: usize, goals: Goals, mut work: impl FnMut() -> Result<u32>) -> Result<Report> {
     let mut report = Report::default();
     for _ in 0..runs {
-        change_one_file(&setup.source())?;
-        fs::write(&calls, "")?;
-        let requests = work(&mut volume)?;
+        fs::write(calls, "")?;
+        let requests = work()?;
 
-        let processes = fs::read_to_string(&calls)?.lines().count();
+        let processes = fs::read_to_string(calls)?.lines().count();
         report
             .sample("kopia processes", "", processes as f64)
             .goal(Goal::AtMost(goals.processes));

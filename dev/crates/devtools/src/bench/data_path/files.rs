@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::ops::Range;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
@@ -22,14 +22,35 @@ pub const CHANGED_MEBIBYTES: u32 = 256;
 
 /// Writes `count` files of up to 4 KiB, 100 per directory.
 pub fn write_small(root: &Path, count: u32) -> Result<()> {
-    write_many(root, 0..count, |number| 1 + number * 37 % 4096)
+    write_many(root, 0..count, small_length)
+}
+
+/// Like [`write_small`], into one directory.
+pub fn write_flat(directory: &Path, count: u32) -> Result<()> {
+    write_into(|_| directory.to_owned(), 0..count, small_length)
+}
+
+fn small_length(number: usize) -> usize {
+    1 + number * 37 % 4096
 }
 
 /// Writes a file of `length(number)` bytes for each number, 100 per directory.
 pub fn write_many(root: &Path, numbers: Range<u32>, length: impl Fn(usize) -> usize) -> Result<()> {
+    write_into(
+        |number| root.join(format!("{:04}", number / 100)),
+        numbers,
+        length,
+    )
+}
+
+fn write_into(
+    directory: impl Fn(u32) -> PathBuf,
+    numbers: Range<u32>,
+    length: impl Fn(usize) -> usize,
+) -> Result<()> {
     let mut random = File::open(RANDOM)?;
     for number in numbers {
-        let directory = root.join(format!("{:04}", number / 100));
+        let directory = directory(number);
         fs::create_dir_all(&directory)?;
         let mut contents = vec![0; length(number as usize)];
         random.read_exact(&mut contents)?;
@@ -38,7 +59,7 @@ pub fn write_many(root: &Path, numbers: Range<u32>, length: impl Fn(usize) -> us
     Ok(())
 }
 
-/// Gives each of the first `count` files of [`write_many`] an ACL and an attribute, and each hundredth a second name.
+/// Gives each of the first `count` files of [`write_many`] an ACL, an attribute and a second name.
 pub fn add_metadata(root: &Path, count: u32) -> Result<()> {
     // Version 2, with entries for the owner, user 7, the group, the mask and others (`linux/posix_acl_xattr.h`).
     let entries = [0x01, 0x02, 0x04, 0x10, 0x20].map(|tag| [tag, 0, 6, 0, 7, 0, 0, 0]);
@@ -52,9 +73,7 @@ pub fn add_metadata(root: &Path, count: u32) -> Result<()> {
             "user.checksum",
             format!("{:032x}", number.wrapping_mul(2_654_435_761)).as_bytes(),
         )?;
-        if number % 100 == 0 {
-            fs::hard_link(&path, path.with_extension("link"))?;
-        }
+        fs::hard_link(&path, path.with_extension("link"))?;
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
-//! Measures the run time and peak memory of commands, including their child processes.
+//! Measures the run time, CPU time and peak memory of commands, including their child processes.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::iter::Sum;
+use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
@@ -11,48 +12,96 @@ use crate::bench::measure::peak_mebibytes;
 use crate::sh;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// The unit of the times in `/proc`.
+const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Wall-clock time and peak resident memory.
-#[derive(Clone, Copy, Debug)]
+/// Wall-clock time, CPU time and peak resident memory.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     pub seconds: f64,
+    pub cpu_seconds: f64,
     pub mebibytes: f64,
+}
+
+/// The usage of commands that ran one after another.
+impl Sum for Usage {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), |sum, next| Self {
+            seconds: sum.seconds + next.seconds,
+            cpu_seconds: sum.cpu_seconds + next.cpu_seconds,
+            mebibytes: sum.mebibytes.max(next.mebibytes),
+        })
+    }
 }
 
 /// Runs the commands in order. Fails if a command fails.
 pub fn measure(commands: Vec<Command>) -> Result<Usage> {
+    let run = |mut command: Command| {
+        let program = command.get_program().display().to_string();
+        command.stdout(Stdio::null()).stderr(Stdio::piped());
+        observe(command, |child| {
+            let output = child.wait_with_output()?;
+            ensure!(
+                output.status.success(),
+                "{program} ended with {}:\n{}",
+                output.status,
+                sh::tail(&output.stderr, 12)
+            );
+            Ok(())
+        })
+    };
+    commands.into_iter().map(run).sum()
+}
+
+/// Runs a server until its `client`, which gets the server's output, returns.
+pub fn measure_server(
+    mut command: Command,
+    client: impl FnOnce(&mut ChildStdout) -> Result<()> + Send,
+) -> Result<Usage> {
+    command.stdout(Stdio::piped());
+    observe(command, |mut child| {
+        let result = child.stdout.as_mut().context("no output").and_then(client);
+        child.kill()?;
+        child.wait()?;
+        result
+    })
+}
+
+/// Starts `command`, and measures it until `finish` has waited for it.
+fn observe(mut command: Command, finish: impl FnOnce(Child) -> Result<()> + Send) -> Result<Usage> {
     ensure!(
         fs::exists("/proc/thread-self/children")?,
         "cannot measure child processes: the kernel lacks CONFIG_PROC_CHILDREN"
     );
+    let cpu_before = cpu_seconds_of_children()?;
     let started = Instant::now();
+    let child = command.stdin(Stdio::null()).spawn();
+    let child = child.with_context(|| format!("cannot run {}", command.get_program().display()))?;
+
     let mut mebibytes = 0.0_f64;
-    for mut command in commands {
-        let program = command.get_program().display().to_string();
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped());
-        let child = command.spawn().with_context(|| format!("cannot run {program}"))?;
-        let (pid, (sender, exited)) = (child.id(), channel());
-        std::thread::spawn(move || sender.send(child.wait_with_output()));
-        let output = loop {
-            match exited.recv_timeout(SAMPLE_INTERVAL) {
+    let (pid, (sender, finished)) = (child.id(), channel());
+    std::thread::scope(|scope| {
+        scope.spawn(move || sender.send(finish(child)));
+        loop {
+            match finished.recv_timeout(SAMPLE_INTERVAL) {
                 Err(RecvTimeoutError::Timeout) => mebibytes = mebibytes.max(tree_mebibytes(pid)),
-                output => break output??,
+                result => break result?,
             }
-        };
-        ensure!(
-            output.status.success(),
-            "{program} ended with {}:\n{}",
-            output.status,
-            sh::tail(&output.stderr, 12)
-        );
-    }
+        }
+    })?;
     Ok(Usage {
         seconds: started.elapsed().as_secs_f64(),
+        cpu_seconds: cpu_seconds_of_children()? - cpu_before,
         mebibytes,
     })
+}
+
+/// The CPU time of all descendants that have ended: `cutime` and `cstime` in `proc_pid_stat(5)`.
+fn cpu_seconds_of_children() -> Result<f64> {
+    let stat = fs::read_to_string("/proc/self/stat")?;
+    let (_, after_name) = stat.rsplit_once(") ").context("/proc/self/stat has no name")?;
+    let ticks = after_name.split(' ').skip(13).take(2).map(str::parse::<f64>);
+    Ok(ticks.sum::<Result<f64, _>>()? / TICKS_PER_SECOND)
 }
 
 /// Sums the kernel's high-water marks of a process and its running descendants, so that a peak between two samples

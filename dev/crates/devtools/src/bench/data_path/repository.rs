@@ -7,7 +7,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use holdfast_core::restore::system_directory_rules;
@@ -20,14 +20,17 @@ use tempfile::TempDir;
 
 use super::files;
 use super::process::{self, Usage};
+use super::session::{self, Query};
 
 /// The repository password and the S3 secret key.
 pub const PASSWORD: &str = "benchmark-password";
 /// The compression that `kubectl holdfast protect` chooses.
-const COMPRESSOR: &str = "zstd";
+pub(super) const COMPRESSOR: &str = "zstd";
+/// The default of `spec.verification`.
+pub(super) const VERIFIED_PERCENT: u8 = 1;
 const NAMESPACE: &str = "namespace";
 /// Files for the mover, and environment variables for the CLIs.
-const SECRETS: [(&str, &str); 4] = [
+pub(super) const SECRETS: [(&str, &str); 4] = [
     ("KOPIA_PASSWORD", PASSWORD),
     ("RESTIC_PASSWORD", PASSWORD),
     ("AWS_ACCESS_KEY_ID", KEY_ID),
@@ -87,29 +90,37 @@ pub struct Repository<'a> {
     /// The mover's persistent cache.
     cache: Option<TempDir>,
     /// On S3, only the name is used, as the prefix.
-    directory: Rc<TempDir>,
+    pub(super) directory: Arc<TempDir>,
     unique_id: Option<String>,
-    snapshot_ids: Vec<String>,
+    pub(super) snapshot_ids: Vec<String>,
+    /// The position in `snapshot_ids` of the backup that a rollback restores.
+    rollback_to: usize,
 }
 
 impl<'a> Repository<'a> {
     pub fn create(setup: &'a Setup, client: Client) -> Result<Self> {
+        Self::create_at(setup, client, setup.s3.as_ref().map(|server| server.address))
+    }
+
+    /// Like [`Self::create`], through another `endpoint` of the S3 server.
+    pub fn create_at(setup: &'a Setup, client: Client, endpoint: Option<SocketAddr>) -> Result<Self> {
         let directory = TempDir::with_prefix_in("repository-", &setup.directory)?;
         let mut repository = Self {
             setup,
             client,
-            endpoint: setup.s3.as_ref().map(|server| server.address),
+            endpoint,
             source: setup.source(),
             namespace: NAMESPACE.to_owned(),
             cache: None,
-            directory: Rc::new(directory),
+            directory: Arc::new(directory),
             unique_id: None,
             snapshot_ids: Vec::new(),
+            rollback_to: 0,
         };
         let home = TempDir::new_in(&setup.directory)?;
         repository.run_mover(home.path(), json!({ "bootstrap": { "create": true } }))?;
         if matches!(client, Client::Cli) && setup.engine == EngineKind::Kopia {
-            repository.set_kopia_policy(home.path())?;
+            repository.set_kopia_policy()?;
         }
         Ok(repository)
     }
@@ -123,9 +134,10 @@ impl<'a> Repository<'a> {
             source: self.source.join(&namespace),
             namespace,
             cache: Some(TempDir::new_in(&self.setup.directory)?),
-            directory: Rc::clone(&self.directory),
+            directory: Arc::clone(&self.directory),
             unique_id: self.unique_id.clone(),
             snapshot_ids: Vec::new(),
+            rollback_to: 0,
         })
     }
 
@@ -144,16 +156,49 @@ impl<'a> Repository<'a> {
     /// Runs an operation without checking its result. A restore writes to `target`.
     pub fn run(&mut self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
         files::flush()?;
-        match (self.client, self.setup.engine) {
-            (Client::Mover, _) => self.run_mover(home, self.mover_operation(operation, target)),
-            (Client::Cli, EngineKind::Restic) => self.run_restic(home, operation, target),
-            (Client::Cli, EngineKind::Kopia) => self.run_kopia(home, operation, target),
+        match self.client {
+            Client::Mover => self.run_mover(home, self.mover_operation(operation, target)),
+            Client::Cli => self.transfer_with_cli(operation, target),
         }
     }
 
-    /// Runs one Job of a rollback of the source to its first backup, with the operator's options.
+    /// Verifies all backups with the operator's defaults.
+    pub fn verify(&mut self) -> Result<Usage> {
+        let home = TempDir::new_in(&self.setup.directory)?;
+        let verify = json!({ "source": source(&self.namespace), "readPercent": VERIFIED_PERCENT });
+        self.run_mover(home.path(), json!({ "verify": verify }))
+    }
+
+    /// Starts a browse session and gets one answer. Fails if downloaded files differ from the source.
+    pub fn browse(&self, query: Query) -> Result<Usage> {
+        let home = TempDir::new_in(&self.setup.directory)?;
+        let target = home.path().join("target");
+        let browse = json!({ "wanted": source(&self.namespace), "session": session::settings() });
+        let mover = self.mover(home.path(), json!({ "browse": browse }))?;
+
+        let request = query.request(self.last_two());
+        let usage = process::measure_server(mover, |log| session::ask(log, &request, &target))?;
+        if query == Query::Download {
+            files::compare(&self.source, &target)?;
+        }
+        Ok(usage)
+    }
+
+    /// The IDs of the last two backups, oldest first.
+    pub(super) fn last_two(&self) -> [&str; 2] {
+        let ids = self.snapshot_ids.last_chunk();
+        ids.map(|ids| ids.each_ref().map(String::as_str))
+            .unwrap_or_default()
+    }
+
+    /// Makes later rollbacks restore the backup that is now the latest, instead of the first.
+    pub fn roll_back_to_latest(&mut self) {
+        self.rollback_to = self.snapshot_ids.len().saturating_sub(1);
+    }
+
+    /// Runs one Job of a rollback of the source, with the operator's options.
     pub fn run_rollback_job(&mut self, job: RollbackJob) -> Result<Usage> {
-        let chosen = self.snapshot_ids.first();
+        let chosen = self.snapshot_ids.get(self.rollback_to);
         let mut operation;
         match job {
             RollbackJob::SafetyBackup => {
@@ -187,7 +232,7 @@ impl<'a> Repository<'a> {
     }
 
     /// The prefix of a repository on S3, with a trailing slash.
-    fn prefix(&self) -> String {
+    pub(super) fn prefix(&self) -> String {
         format!(
             "{}/",
             self.directory.path().file_name().unwrap_or_default().display()
@@ -217,7 +262,8 @@ impl<'a> Repository<'a> {
         }
     }
 
-    pub fn run_mover(&mut self, home: &Path, operation: Value) -> Result<Usage> {
+    /// The command that runs `operation`, with its files in `home`.
+    fn mover(&self, home: &Path, operation: Value) -> Result<Command> {
         let backend = match self.endpoint {
             Some(server) => json!({ "s3": {
                 "name": BUCKET, "prefix": self.prefix(), "endpoint": server, "disableTls": true,
@@ -251,8 +297,11 @@ impl<'a> Repository<'a> {
         if let Some(cache) = &self.cache {
             mover.env("HOLDFAST_CACHE_DIR", cache.path());
         }
+        Ok(mover)
+    }
 
-        let usage = process::measure(vec![mover])?;
+    pub fn run_mover(&mut self, home: &Path, operation: Value) -> Result<Usage> {
+        let usage = process::measure(vec![self.mover(home, operation)?])?;
         let outcome = Outcome::decode(&fs::read_to_string(home.join("outcome"))?)?;
         ensure!(outcome.error.is_none(), "the mover failed: {:?}", outcome.error);
         self.unique_id = self.unique_id.take().or(outcome.unique_id.map(Into::into));
@@ -261,76 +310,6 @@ impl<'a> Repository<'a> {
                 .extend(first.map(|taken| taken.snapshot_id.into()));
         }
         Ok(usage)
-    }
-
-    fn run_restic(&self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
-        let mut restic = isolated(&self.setup.cli, home);
-        restic.envs(SECRETS).args(["--quiet", "--repo"]);
-        match self.endpoint {
-            Some(server) => restic.arg(format!("s3:http://{server}/{BUCKET}/{}", self.prefix())),
-            None => restic.arg(self.directory.path()),
-        };
-        match operation {
-            Operation::Backup => restic.args(["backup", "."]).current_dir(&self.source),
-            Operation::Restore => restic.args(["restore", "latest", "--target"]).arg(target),
-        };
-        process::measure(vec![restic])
-    }
-
-    /// The kopia CLI, with its configuration in `home`.
-    fn kopia(&self, home: &Path) -> Command {
-        let mut kopia = isolated(&self.setup.cli, home);
-        kopia.envs(SECRETS).env("KOPIA_CHECK_FOR_UPDATES", "false");
-        // The mover does not pay for maintenance or log files either.
-        kopia.args(["--no-progress", "--no-auto-maintenance", "--disable-file-logging"]);
-        kopia
-    }
-
-    /// The command that connects the kopia CLI to the repository.
-    fn connect_kopia(&self, home: &Path) -> Command {
-        let mut connect = self.kopia(home);
-        connect.args(["repository", "connect"]);
-        match self.endpoint {
-            Some(server) => connect
-                .args([
-                    "s3",
-                    "--disable-tls",
-                    "--bucket",
-                    BUCKET,
-                    "--prefix",
-                    &self.prefix(),
-                ])
-                .arg(format!("--endpoint={server}")),
-            None => connect.args(["filesystem", "--path"]).arg(self.directory.path()),
-        };
-        connect
-    }
-
-    /// Makes the kopia CLI compress and exclude the same files as the mover.
-    fn set_kopia_policy(&self, home: &Path) -> Result<()> {
-        let mut set = self.kopia(home);
-        set.args(["policy", "set", "--global", "--ignore-cache-dirs=false"])
-            .arg(format!("--compression={COMPRESSOR}"));
-        for rule in system_directory_rules() {
-            set.arg(format!("--add-ignore={rule}"));
-        }
-        process::measure(vec![self.connect_kopia(home), set]).map(drop)
-    }
-
-    fn run_kopia(&self, home: &Path, operation: Operation, target: &Path) -> Result<Usage> {
-        let mut transfer = self.kopia(home);
-        match operation {
-            Operation::Backup => transfer.args(["snapshot", "create"]).arg(&self.source),
-            Operation::Restore => {
-                // Only the mover's backups have a known ID.
-                let backup = self
-                    .snapshot_ids
-                    .last()
-                    .map_or(self.source.clone(), PathBuf::from);
-                transfer.arg("restore").arg(backup).arg(target)
-            }
-        };
-        process::measure(vec![self.connect_kopia(home), transfer])
     }
 }
 
@@ -349,7 +328,7 @@ pub fn backup_item(uid: &str, read_from: &Path) -> Value {
 }
 
 /// A command that keeps its configuration, cache and temporary files in `home`.
-fn isolated(program: &Path, home: &Path) -> Command {
+pub(super) fn isolated(program: &Path, home: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear().env("HOME", home).env("TMPDIR", home);
     command
