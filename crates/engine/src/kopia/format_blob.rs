@@ -30,9 +30,9 @@ pub(super) fn read_with_id(at: &Location) -> Option<(Vec<u8>, RepositoryId)> {
     Some((blob, id))
 }
 
-/// Whether the storage answers that it has no format blob.
+/// Whether a bucket answers that it has no format blob, or an empty one.
 pub(super) fn is_absent(at: &Location) -> bool {
-    read(at, FORMAT_BLOB, ID_TIMEOUT).is_some_and(|blob| blob.is_empty())
+    at.directory().is_none() && read(at, FORMAT_BLOB, ID_TIMEOUT).is_some_and(|blob| blob.is_empty())
 }
 
 /// Implements [`crate::Engine::fingerprint`].

@@ -57,8 +57,10 @@ fn first_backup_finds_its_snapshot_among_later_ones() {
             timeout 120 sh -c 'until [ $(ls "$0" | wc -l) -ge 3 ]; do sleep 0.05; done' "$1"
         }}
         case "$*" in
-            *'snapshot create'*) wait_for_all '{0}/listed';;
-            *--storage-stats*) wait_for_all '{0}/saved';;
+            *--parallel*) ;;
+            *'snapshot create'*)
+                wait_for_all '{0}/listed' && "$0" "$@" --parallel=1 && wait_for_all '{0}/saved'
+                exit;;
         esac"#,
         fixture.dir.path().display()
     );

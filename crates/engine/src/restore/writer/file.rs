@@ -192,7 +192,9 @@ impl<'a> PendingFile<'a> {
                 return Ok(None);
             }
 
-            if extent.is_zeros && self.step.entry.is_file() {
+            // The other methods change the old file, which must stay intact until the repository delivers.
+            let is_new_file = matches!(self.update.method, Method::Create | Method::Rename);
+            if extent.is_zeros && is_new_file && self.step.entry.is_file() {
                 self.write_zeros(extent.offset, extent.chunk.length)?;
                 return Ok(None);
             }
