@@ -171,13 +171,15 @@ fn maintenance_recovers_from_cached_packs_of_zeros() {
 fn second_attempt_reports_the_snapshot_that_the_first_has_saved() {
     let fixture = Fixture::with(EngineKind::Kopia);
     fixture.directory("cache", 0o777);
-    let fail_to_read_back = format!(
-        r#"case "$KOPIA_CACHE_DIRECTORY $*" in '{}'*--storage-stats*) echo 'panic: cache' >&2; exit 2; esac"#,
+    let fail_after_saving = format!(
+        r#"case "$KOPIA_CACHE_DIRECTORY $*" in *--parallel*) ;; '{}'*'snapshot create'*)
+            "$0" "$@" --parallel=1; echo 'panic: cache' >&2; exit 2
+        esac"#,
         fixture.path("cache").display()
     );
 
     let items = vec![fixture.item("first")];
-    let run = run_with_cache(&fixture, &fail_to_read_back, Operation::Backup { items });
+    let run = run_with_cache(&fixture, &fail_after_saving, Operation::Backup { items });
 
     let taken = assert_restorable(&fixture, &run);
     assert_eq!(snapshot_count(&fixture), 1);
