@@ -262,12 +262,13 @@ impl Problem {
     }
 }
 
-/// Says why the newest backup of `pvc` may have an inconsistent database `file`, and what to do.
+/// Says why the newest backup of `pvc` may have an inconsistent database `file`, and what to do. This is one sentence,
+/// because `status` shows only the first.
 #[must_use]
 pub fn inconsistency_warning(pvc: &str, file: &str) -> String {
     format!(
         "The newest backup of PVC {pvc} may be inconsistent because {file} was in use during the backup or the backup \
-         lacks a database's log. To avoid that, back up a dump, or a VolumeSnapshot that includes the log (see docs/database.md)."
+         lacks a database's log; to avoid that, back up a dump, or a VolumeSnapshot that includes the log (see docs/database.md)."
     )
 }
 
