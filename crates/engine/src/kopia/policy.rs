@@ -439,16 +439,14 @@ pub(super) fn reserve_path(session: &Session, source: &SourceId) -> Result<(), E
         return Ok(());
     }
 
-    let name = source.to_string();
-    let create = ["policy", "set", &name].into_iter().chain(KEEP_ALL);
-    session.run_checked(&Call::new(SET_CONTEXT, Access::ReadWrite, create))?;
+    set(session, source, KEEP_ALL.map(str::to_owned).into())?;
 
     let result = reject_overlap(source, &paths_with_policies(session, source)?);
     if result.is_err() {
         session.run_checked(&Call::new(
             SET_CONTEXT,
             Access::ReadWrite,
-            ["policy", "delete", &name],
+            ["policy", "delete", &source.to_string()],
         ))?;
     }
     result
