@@ -120,7 +120,7 @@ pub enum Response {
     File(File),
     /// This many raw bytes follow the line. They continue the contents, or the link target, of the last `File`.
     Data(usize),
-    /// Like `Data` with this many zeros, which do not follow the line.
+    /// The current file continues with this many zero bytes. Unlike with `Data`, the bytes themselves are not sent.
     Hole(u64),
     /// A backup and its version of the path.
     Version(Backup, File),

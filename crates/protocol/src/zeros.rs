@@ -1,4 +1,4 @@
-//! Recognizes and supplies the zeros that a sparse file has in its holes.
+//! Detects and generates runs of zero bytes, which a sparse file stores as holes.
 
 static ZEROS: [u8; 1 << 16] = [0; _];
 

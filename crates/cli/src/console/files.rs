@@ -272,7 +272,7 @@ impl Sink for Preview {
     }
 }
 
-/// The contents of one version, if it is a small regular file, or the target of a link.
+/// Reads one backed-up version of a path for display: the contents of a small regular file, or the target of a symlink.
 async fn preview(
     client: &mut Client,
     version: Option<&(Backup, File)>,

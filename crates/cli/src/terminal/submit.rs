@@ -234,7 +234,8 @@ impl fmt::Display for Deleted {
     }
 }
 
-/// The error that [`wait`] returns when the object with this title cannot be read, so that its result is unknown.
+/// The error that [`wait`] returns if it cannot read the object, whose result is then unknown. The field names the object
+/// as it is shown to the user.
 #[derive(Debug)]
 pub struct OutOfSight(String);
 

@@ -1,8 +1,8 @@
 //! Decides which backups retention keeps in addition to those of the policy's rules (`docs/design/history.md#retention`).
 //!
-//! The expected losses are those of a PVC with `accept --always`, those that the operator accepts, and a drop that a
-//! restore has given up. Their time limit begins when retention first finds the loss to be expected, and a loss that
-//! a user has already accepted never becomes expected.
+//! A loss of data is *expected* if the PVC has `accept --always`, if the operator accepts it automatically, or if the PVC
+//! shrank and a restore discarded the missing data. The earlier backups are then kept for a limited time, which starts when
+//! retention first treats the loss as expected. A loss that a user has already accepted never becomes expected.
 
 use super::lineages::{LineageBackups, sized};
 use super::{Backup, History, Sizes};

@@ -209,9 +209,10 @@ impl Connection {
         })
     }
 
-    /// Implements [`Self::read_back`] without kopia. `None` if another snapshot of `source` has appeared or
-    /// disappeared since the listing `before`. If the files have changed, the index must also have all chunks of the new
-    /// snapshot and of its predecessor.
+    /// Implements [`Self::read_back`] without kopia. Returns `None`, so that the caller asks kopia, in two cases:
+    ///
+    /// - Another snapshot of `source` was added or deleted after `before` was listed.
+    /// - Files have changed, and the repository's index lacks data of the new or the previous snapshot.
     pub(super) fn read_back_directly(
         &self,
         source: &SourceId,

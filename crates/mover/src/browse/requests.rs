@@ -282,7 +282,7 @@ impl View<'_> {
         Ok(Response::Done)
     }
 
-    /// `links` has the older and then the newer version of each.
+    /// Sends a `Change` for each changed symlink. `links` consists of pairs: the older version, and then the newer one.
     fn send_changed_links(
         &self,
         links: Vec<PendingFile>,

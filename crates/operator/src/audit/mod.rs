@@ -176,8 +176,8 @@ impl Audit {
             .map(|record| (record.user.clone(), record.at))
     }
 
-    /// Notes that the webhook may have delayed or missed requests until now. A missed one could confirm the candidate of a
-    /// rejected one, so the candidates are dropped.
+    /// Records that the webhook may have delayed or missed requests until `now`, and forgets the unconfirmed requests.
+    /// Otherwise a change that the webhook missed could be attributed to a user whose own request was rejected.
     pub fn was_slow(&self, now: Timestamp) {
         *self.slow_until.lock() = Some(now);
         let Records { young, old, .. } = &mut *self.records.lock();

@@ -10,7 +10,8 @@ use super::*;
 /// Longer than the console waits for a session.
 const LIMIT: Duration = Duration::from_mins(11);
 
-/// Opens a backup, has iptables treat all packets to the S3 server as `target` says, and asks for a file.
+/// Opens a backup in the console, blocks the S3 server, and requests a file. `target` is the iptables target that blocks
+/// the packets, and `cause` is the error that the page must show.
 async fn read_during_outage(target: &str, cause: &str) -> Result<()> {
     let lab = Lab::for_test().await?;
     let store = format!("s3-{}", suffix());

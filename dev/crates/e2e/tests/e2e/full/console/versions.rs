@@ -12,7 +12,7 @@ fn sqlite(database: &str, sql: &str) -> String {
     format!("sqlite3 {database} '.dbconfig no_ckpt_on_close on' 'PRAGMA journal_mode=WAL; {sql}' | tail -1")
 }
 
-/// Activates a link in the row of the versions that has this text, and waits for `expected`.
+/// Follows the link `label` in the table row that contains the text `row`, and waits until the page shows `expected`.
 async fn choose_in_row(browser: &Browser, row: &str, label: &str, expected: &str) -> Result<()> {
     browser.press(
         &format!("//tr[contains(.,'{row}')]//a[normalize-space()='{label}']"),
