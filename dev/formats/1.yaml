@@ -191,6 +191,9 @@ deletions:
       entry: {snapshot: 4e69f863ffc65bc152136385015ac87abb858ad8a0022df1806b1380482f4a25}
   replication: {deleteExtra: {deleted: ["2187397dab28"]}}
 
+# The Kopia snapshots that maintenance deletes.
+unneededSnapshots: 0
+
 # By Snapshot and path: the mode and the contents.
 files:
   kopia:
@@ -205,7 +208,7 @@ files:
     photos-1: &photos-1-files
       state: 644 photos-1
       album: 644 692 bytes, SHA-256 b7703f7bd998bf1b
-    kopia-cd0492e0-14af7bf3df44: &notes-1-files
+    kopia-cd0492e0-14af7bf3df44:
       state: 644 notes-1
       database: 644 131072 bytes, SHA-256 fa43239bcee7b97c
       link: 644 131072 bytes, SHA-256 fa43239bcee7b97c
@@ -216,7 +219,10 @@ files:
     wiki-1: *wiki-1-files
     wiki-rollback-270105-161247542-0-safety: *safety-files
     photos-1: *photos-1-files
-    restic-ececd056-ba0a0de6f677: *notes-1-files
+    restic-ececd056-ba0a0de6f677:
+      state: 644 notes-1
+      database: 644 131072 bytes, SHA-256 fa43239bcee7b97c, 2 names
+      link: 644 131072 bytes, SHA-256 fa43239bcee7b97c, 2 names
     logs-2: {state: 644 logs-2}
     logs-3: {state: 644 logs-3}
     logs-5: {state: 644 logs-5}

@@ -92,21 +92,10 @@ pub fn deploy_local(running: &mut Running, set: &[String]) -> Result<()> {
 
 /// Installs the chart in a rootless cluster, which then runs these two programs.
 pub fn install_rootless(running: &mut Running, operator: &Path, mover: &Path, set: &[String]) -> Result<()> {
-    install_rootless_from(&running.paths.workspace.clone(), running, operator, mover, set)
-}
-
-/// Like [`install_rootless`], with the chart of the checkout at `source`.
-pub(crate) fn install_rootless_from(
-    source: &Path,
-    running: &mut Running,
-    operator: &Path,
-    mover: &Path,
-    set: &[String],
-) -> Result<()> {
     rootless::prepare_upgrade(running)?;
     let images = [rootless::OPERATOR_IMAGE, rootless::MOVER_IMAGE];
     let set = [set, &["replicaCount=1".to_owned()]].concat();
-    install_chart(source, &running.kubeconfig(), images, &set)?;
+    install_chart(&running.paths.workspace, &running.kubeconfig(), images, &set)?;
     rootless::start(running, NAMESPACE, operator, mover)
 }
 

@@ -1,7 +1,7 @@
 //! `cargo xtask record-format`: records what the programs of one commit store for a small installation, so that the tests
 //! of every later version can open it (`dev/README.md#recorded-formats`).
 //!
-//! `dev/formats/installation.sh` brings the installation about, on a rootless cluster.
+//! `dev/formats/installation.sh` brings the installation about, on a cluster with a node and CSI snapshots.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -21,13 +21,24 @@ const CLUSTER: &str = "record-format";
 const DIRECTORY: &str = "dev/formats";
 /// Each is also the name of a namespace, and of a directory with a repository.
 const ENGINES: [&str; 2] = ["kopia", "restic"];
-/// The notification Job never runs, but the chart creates the ConfigMap for its state.
-const VALUES: [&str; 2] = ["quota.enforcement=true", "notifications.secretName=notifications"];
-const GROUPS: [&str; 2] = ["kopiur.home-operations.com", "ledger.backups.cozystack.io"];
+/// The namespace with Cozystack's backups.
+const COZYSTACK: &str = "cozystack";
+/// The script suspends the notification Job, but the chart creates the ConfigMap for its state.
+const VALUES: [&str; 4] = [
+    "replicaCount=1",
+    "quota.enforcement=true",
+    "features.hooks.enabled=true",
+    "notifications.secretName=notifications",
+];
+const GROUPS: [&str; 3] = [
+    "kopiur.home-operations.com",
+    "ledger.backups.cozystack.io",
+    "backups.cozystack.io",
+];
 const OPERATION_LABEL: &str = "kopiur.home-operations.com/op";
 /// The built-in resources in which Holdfast stores something, or that its objects refer to.
 const BUILT_IN: &str = "namespaces,persistentvolumes,persistentvolumeclaims,resourcequotas,configmaps,secrets,\
-                        leases,deployments,jobs,pods";
+                        leases,deployments,cronjobs,jobs,pods,networkpolicies";
 
 /// Arguments of `cargo xtask record-format`.
 #[derive(Debug, clap::Args)]
@@ -48,6 +59,7 @@ pub fn run(args: &Args) -> Result<()> {
         "{name} exists, and a recorded format never changes, because users have data in it: record the next number"
     );
 
+    cluster::preflight::require_node("a recording")?;
     let commit = Commit::build(&workspace, &args.commit)?;
     let scratch = tempfile::tempdir_in(workspace.join("target"))?;
     let (storage, output) = (scratch.path().join("storage"), scratch.path().join("recording"));
@@ -88,31 +100,28 @@ fn install(workspace: &Path, commit: &Commit) -> Result<Running> {
         minor: None,
         control_plane_only: false,
         ip_family: IpFamily::V4,
-        mode: Mode::Rootless,
+        mode: Mode::Privileged,
     })?;
-    let [operator, mover] = deploy::PACKAGES.map(|name| commit.programs.join(name));
-    deploy::install_rootless_from(
+    cluster::csi::enable(&mut running)?;
+    let images = commit.images("localhost")?;
+    deploy::load(&running, &images)?;
+    deploy::install(
         &commit.source,
-        &mut running,
-        &operator,
-        &mover,
+        &running.kubeconfig(),
+        &images,
         &VALUES.map(String::from),
     )?;
     Ok(running)
 }
 
-/// Runs the script, and returns the last result of each operation, by `ENGINE/OPERATION`.
+/// Runs the script, and returns the last result of each operation, by `ENGINE/OPERATION`, and the last failure, by
+/// `ENGINE/OPERATION/failed`.
 fn bring_about(
     running: &Running,
     commit: &Commit,
     storage: &Path,
     pods: &Path,
 ) -> Result<BTreeMap<String, String>> {
-    let pid = |name| {
-        running
-            .pid_of(name)
-            .with_context(|| format!("the cluster has no process {name}"))
-    };
     let programs = [
         commit.programs.join("kubectl-holdfast"),
         running.paths.out.join("kubectl"),
@@ -125,12 +134,11 @@ fn bring_about(
         .env("PATH", cluster::path_with(&programs)?)
         .env("KUBECONFIG", running.kubeconfig())
         .env("STORAGE", storage)
+        .env("SOURCE", &commit.source)
         .env("WEBHOOK_URL", start_webhook()?)
         .env("NO_PROXY", Ipv4Addr::LOCALHOST.to_string())
         .env_remove("SLACK_WEBHOOK_URL")
-        .env_remove("HEARTBEAT_URL")
-        .env("OPERATOR_PID", pid("holdfast-operator")?.to_string())
-        .env("RUNNER_PID", pid("addons")?.to_string());
+        .env_remove("HEARTBEAT_URL");
 
     // The operator deletes most Jobs as soon as it has read their results.
     let mut watch = running.kubectl(["get", "pods", "--all-namespaces", "--watch", "--output=json"]);
@@ -151,14 +159,14 @@ fn bring_about(
         if let (Some(operation), Some(message)) = (
             pod["metadata"]["labels"][OPERATION_LABEL].as_str(),
             exit["message"].as_str(),
-        ) && exit["exitCode"] == 0
-        {
+        ) {
             let engine = if pod["metadata"]["namespace"] == "restic" {
                 "restic"
             } else {
                 "kopia"
             };
-            results.insert(format!("{engine}/{operation}"), message.to_owned());
+            let suffix = if exit["exitCode"] == 0 { "" } else { "/failed" };
+            results.insert(format!("{engine}/{operation}{suffix}"), message.to_owned());
         }
     }
     Ok(results)
@@ -212,17 +220,19 @@ fn objects(running: &Running) -> Result<Vec<Value>> {
     Ok(objects)
 }
 
-/// Leaves out what Kubernetes and Helm store for themselves, the operator's keys, and the Jobs and pods that are no movers.
+/// Leaves out what Kubernetes and Helm store for themselves, the operator's keys, the bucket, and the Jobs and pods that
+/// are no movers.
 fn is_recorded(object: &Value) -> bool {
     let metadata = &object["metadata"];
     let name = metadata["name"].as_str().unwrap_or_default();
-    let is_ours = |namespace: &str| namespace == deploy::NAMESPACE || ENGINES.contains(&namespace);
+    let is_ours =
+        |namespace: &str| [deploy::NAMESPACE, COZYSTACK].contains(&namespace) || ENGINES.contains(&namespace);
     let is_wanted = match object["kind"].as_str().unwrap_or_default() {
         // The UID of kube-system is the ID of the cluster.
         "Namespace" => is_ours(name) || name == "kube-system",
         "Secret" => name == "password",
-        "ConfigMap" => name != "kube-root-ca.crt",
-        "Deployment" => metadata["namespace"] != deploy::NAMESPACE,
+        "ConfigMap" => !["kube-root-ca.crt", "bucket"].contains(&name),
+        "Deployment" | "CronJob" => metadata["namespace"] != deploy::NAMESPACE,
         "Job" | "Pod" => metadata["labels"][OPERATION_LABEL].is_string(),
         _ => true,
     };

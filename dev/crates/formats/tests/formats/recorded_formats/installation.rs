@@ -34,7 +34,7 @@ impl Installation {
         let runner = Arc::clone(&movers);
         cluster.run_pods_with(move |pod| runner.run(pod));
 
-        let mut settings = Settings::parse_from(["operator"]);
+        let mut settings = Settings::parse_from(["operator", "--hook-namespaces=*"]);
         settings.quota.enforcement = true;
         let id = cluster.get("namespaces/kube-system")["metadata"]["uid"].take();
         let ctx = Arc::new(Context {
@@ -101,21 +101,29 @@ pub fn repository(engine: &str) -> &'static str {
 
 fn load(recording: &Recording) -> Cluster {
     let cluster = Cluster::start(recording.time);
-    let artifacts = json!({
-        "spec": {
-            "group": names::LEDGER_GROUP, "names": { "kind": "Artifact", "plural": "artifacts" },
-            "versions": [{ "name": names::BACKUPS_VERSION, "served": true }],
-        },
-        "status": { "conditions": [{ "type": "Established", "status": "True" }] },
-    });
-    cluster.put(
-        &format!("customresourcedefinitions/artifacts.{}", names::LEDGER_GROUP),
-        artifacts,
-    );
-    cluster.put(
-        "storageclasses/holdfast-hostpath",
-        json!({ "provisioner": "example.com/disk" }),
-    );
+    for (group, kind) in [
+        (names::LEDGER_GROUP, "Artifact"),
+        (names::BACKUPS_GROUP, "Backup"),
+        (names::BACKUPS_GROUP, "BackupJob"),
+    ] {
+        let plural = format!("{}s", kind.to_lowercase());
+        let definition = json!({
+            "spec": {
+                "group": group, "names": { "kind": kind, "plural": plural },
+                "versions": [{ "name": names::BACKUPS_VERSION, "served": true }],
+            },
+            "status": { "conditions": [{ "type": "Established", "status": "True" }] },
+        });
+        if recording.of_kind(kind).next().is_some() {
+            cluster.put(&format!("customresourcedefinitions/{plural}.{group}"), definition);
+        }
+    }
+    for class in ["holdfast-hostpath", "holdfast-csi"] {
+        cluster.put(
+            &format!("storageclasses/{class}"),
+            json!({ "provisioner": "example.com/disk" }),
+        );
+    }
 
     cluster.server.on_write(|write, objects| {
         // The fake API server lacks server-side apply, so this hook stores the usage. The publisher ignores a conflict.

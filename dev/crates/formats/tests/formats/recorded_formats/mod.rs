@@ -3,6 +3,7 @@
 //! If a test here fails, users' data would no longer open. Change the code or add a migration, and never the recording.
 
 mod installation;
+mod maintenance;
 mod movers;
 mod reconcilers;
 mod recording;

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 
@@ -18,7 +19,10 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::recording::{ENGINES, PASSWORD, Recording, name, parse, text};
+use super::recording::{ENGINES, PASSWORD, Recording, items, name, parse, text};
+
+/// The size of the recorded block volumes.
+const DEVICE_BYTES: u64 = 4 << 20;
 
 pub struct Movers {
     directory: TempDir,
@@ -58,7 +62,7 @@ impl Movers {
         };
         let spec = self.localize(
             parse(text(&metadata["annotations"][JOB_SPEC_ANNOTATION])),
-            text(&metadata["labels"][OWNER_UID_LABEL]),
+            &self.target(pod),
         );
         let user = format!(
             "system:serviceaccount:{}:{MOVER_SERVICE_ACCOUNT}",
@@ -86,13 +90,29 @@ impl Movers {
         }
     }
 
+    /// The volume that a restore's pod writes. An image file stands in for a block volume.
+    fn target(&self, pod: &Value) -> PathBuf {
+        let directory = self.directory(text(&pod["metadata"]["labels"][OWNER_UID_LABEL]));
+        if items(&pod["spec"]["containers"][0]["volumeDevices"]).is_empty() {
+            return directory;
+        }
+        let device = directory.join("device");
+        let file = fs::File::options()
+            .append(true)
+            .create(true)
+            .mode(0o600)
+            .open(&device);
+        file.unwrap().set_len(DEVICE_BYTES).unwrap();
+        device
+    }
+
     /// Replaces the container's paths in a job spec, and keeps the mover from changing its user.
-    fn localize(&self, mut spec: Value, owner_uid: &str) -> Value {
+    fn localize(&self, mut spec: Value, target: &Path) -> Value {
         let engine = text(&spec["repository"]["engine"]).to_lowercase();
         spec["repository"]["backend"]["filesystem"]["path"] = json!(self.directory(&engine));
         spec["repository"].as_object_mut().unwrap().remove("user");
         if let Some(item) = spec.pointer_mut("/operation/restore/item") {
-            item["to"] = json!(self.directory(owner_uid));
+            item["to"] = json!(target);
         }
         if let Some(item) = spec.pointer_mut("/operation/backup/items/0") {
             item["readFrom"] = json!(self.directory("source"));

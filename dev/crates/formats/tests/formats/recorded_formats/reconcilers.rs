@@ -8,7 +8,7 @@ use holdfast_protocol::JOB_SPEC_ANNOTATION;
 use serde_json::{Value, json};
 
 use super::installation::{Installation, repository};
-use super::recording::{ENGINES, Recording, fields, items, name, parse, text};
+use super::recording::{COZYSTACK, ENGINES, Recording, fields, items, name, parse, text};
 
 fn is_true(object: &Value, condition: &str) -> bool {
     let mut conditions = items(&object["status"]["conditions"]).iter();
@@ -30,7 +30,14 @@ fn describe(snapshot: &Value) -> String {
     ] {
         words.extend(applies.then_some(word));
     }
-    words.join(" ")
+    words.join(" ") + &by(&snapshot["status"]["deletion"])
+}
+
+/// Who deleted a Snapshot, if that is recorded.
+fn by(deletion: &Value) -> String {
+    let user = deletion["deletedBy"]["user"].as_str();
+    user.map(|user| format!(", deleted by {user}"))
+        .unwrap_or_default()
 }
 
 /// The name of the Snapshot that took the backup.
@@ -50,7 +57,12 @@ fn outcome(installation: &Installation, engine: &str) -> Value {
     for entry in installation.list("deletedsnapshots", engine) {
         let spec = &entry["spec"];
         let described = format!("{} until {}", text(&spec["cause"]), text(&spec["expiresAt"]));
-        outcome["bin"][text(&spec["snapshot"]["name"])] = json!(described);
+        outcome["bin"][text(&spec["snapshot"]["name"])] = json!(described + &by(&spec["snapshot"]));
+    }
+    for restore in installation.list("restores", engine) {
+        if let Some(passed) = restore.pointer("/status/test/lastPassed/endTime") {
+            outcome["passedTests"][name(&restore)] = passed.clone();
+        }
     }
 
     let repository = installation.cluster.get(repository(engine));
@@ -70,18 +82,21 @@ fn outcome(installation: &Installation, engine: &str) -> Value {
     let conditions = ["Ready", "MassDeletionHeld", "JournalIncomplete"].into_iter();
     outcome["repository"] = conditions.filter(|kind| is_true(&repository, kind)).collect();
     outcome["listed"] = repository["status"]["storageStats"]["snapshotCount"].clone();
+    outcome["usage"] = usage(installation, engine);
+    outcome
+}
 
+fn usage(installation: &Installation, namespace: &str) -> Value {
     let quota = installation
         .cluster
-        .get(&format!("resourcequotas/{engine}/backups"));
+        .get(&format!("resourcequotas/{namespace}/backups"));
     let breakdown = parse(text(&quota["metadata"]["annotations"][names::BREAKDOWN]));
     let used = &quota["status"]["used"];
-    outcome["usage"] = json!({
+    json!({
         "count": used[names::QUOTA_COUNT], "size": used[names::QUOTA_SIZE],
         "attributed": breakdown["attributed"], "retained": breakdown["retained"],
         "binned": breakdown["binned"], "safety": breakdown["safety"],
-    });
-    outcome
+    })
 }
 
 /// Removes what the operator derives, so that an operator that ignores an object cannot seem to agree with it.
@@ -110,10 +125,13 @@ async fn scan_and_compare(recording: &Recording) {
     installation.cluster.settle().await;
     installation.cluster.advance("20m").await;
 
-    let outcomes: Value = ENGINES
+    let mut outcomes: Value = ENGINES
         .map(|engine| (engine, outcome(&installation, engine)))
         .into_iter()
         .collect();
+    if recording.of_kind("Backup").next().is_some() {
+        outcomes[COZYSTACK] = usage(&installation, COZYSTACK);
+    }
     recording.assert_is("/outcome", &outcomes);
     installation.stop().await;
 }

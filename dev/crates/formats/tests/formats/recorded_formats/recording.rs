@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 /// Each is also the name of a namespace, of its repository object, and of the repository's directory.
 pub const ENGINES: [&str; 2] = ["kopia", "restic"];
+/// The namespace with Cozystack's backups, which format 1 lacks.
+pub const COZYSTACK: &str = "cozystack";
 pub const PASSWORD: &str = "format";
 
 /// What `cargo xtask record-format` has written.
@@ -16,7 +18,7 @@ pub struct Recording {
     directory: PathBuf,
     pub time: Timestamp,
     pub objects: Vec<Value>,
-    /// Termination messages, by `ENGINE/OPERATION`.
+    /// Termination messages, by `ENGINE/OPERATION` or `ENGINE/OPERATION/failed`.
     pub results: Value,
     /// The literal values in `NUMBER.yaml`.
     pub expected: Value,

@@ -4,11 +4,11 @@
 
 use holdfast_api::health::{RecordedClocks, ScheduledBackups};
 use holdfast_api::listing::UsableRepository;
-use holdfast_api::protection::RecordedProtection;
+use holdfast_api::protection::{RecordedProtection, RecordedTest};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{
-    Artifact, ClusterRepository, DeletedSnapshot, Maintenance, Repository, RepositoryReplication, Restore,
-    Snapshot, SnapshotPolicy, SnapshotSchedule, names,
+    Artifact, BackupStore, ClusterRepository, DeletedSnapshot, Maintenance, Repository,
+    RepositoryReplication, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, names,
 };
 use holdfast_core::history::Provenance;
 use holdfast_operator::repository_state::journal::Entry;
@@ -49,6 +49,7 @@ fn objects_keep_every_field() {
         for object in &recording.objects {
             let reencode_object = match text(&object["kind"]) {
                 "Artifact" => reencode_as::<Artifact>,
+                "BackupStore" => reencode_as::<BackupStore>,
                 "ClusterRepository" => reencode_as::<ClusterRepository>,
                 "DeletedSnapshot" => reencode_as::<DeletedSnapshot>,
                 "Maintenance" => reencode_as::<Maintenance>,
@@ -126,6 +127,7 @@ fn decode_annotation(object: &Value, key: &str, stored: &Value) -> Value {
         names::OVERDUE_CLOCKS => reencode_as::<RecordedClocks>(key, stored),
         names::SCHEDULED_BACKUPS => reencode_as::<ScheduledBackups>(key, stored),
         names::SAFETY_REPOSITORY => reencode_as::<RepositoryRef>(key, stored),
+        names::RESTORE_TEST_SETTINGS => reencode_as::<RecordedTest>(key, stored),
         names::QUEUE_LATCH => {
             let lease = DeletionLease::from_object(serde_json::from_value(object.clone()).unwrap());
             let latch = lease.unwrap().latch().unwrap();
@@ -163,7 +165,16 @@ fn results_of_jobs_keep_every_key() {
     for recording in Recording::all() {
         let mut decoded = json!({});
         for (job, message) in fields(&recording.results) {
-            decoded[job] = reencode(job, &parse(text(message)), |json| Outcome::decode(json).ok());
+            // Since format 2, the error's message and details, the backup's lookup and the log follow the JSON.
+            let parts: Vec<_> = text(message).split('\u{1e}').collect();
+            reencode(job, &parse(parts[0]), |json| Outcome::decode(json).ok());
+            if let Some(resolved) = parts.get(3).filter(|part| !part.is_empty()) {
+                reencode(job, &parse(resolved), |json| {
+                    let outcome = Outcome::decode(&[parts[0], "", "", json].join("\u{1e}")).ok()?;
+                    json!(outcome).pointer("/result/backedUp/first/resolved").cloned()
+                });
+            }
+            decoded[job] = json!(Outcome::decode(text(message)).unwrap());
         }
         recording.assert_has("/results", &decoded);
     }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
 
 use holdfast_api::names;
 use serde_json::{Value, json};
@@ -12,25 +13,81 @@ use super::installation::Installation;
 use super::recording::{Recording, fields, files, name, text};
 use super::tags;
 
-/// By path: the target of a link, or the mode of a file with its contents. Those of a large file are summarized.
-fn contents(directory: &Path) -> Value {
-    let describe = |path: &Path| {
-        if let Ok(target) = fs::read_link(path) {
-            return format!("link to {}", target.display());
-        }
-        let mode = fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        let bytes = fs::read(path).unwrap();
-        if bytes.len() < 100 {
-            return format!("{mode:o} {}", String::from_utf8_lossy(&bytes).trim_end());
-        }
+/// The target of a link, or the mode of a file with its contents. Those of a large file are summarized.
+fn describe(path: &Path) -> String {
+    if let Ok(target) = fs::read_link(path) {
+        return format!("link to {}", target.display());
+    }
+    let found = fs::metadata(path).unwrap();
+    let mode = found.mode() & 0o777;
+    if found.file_type().is_fifo() {
+        return format!("{mode:o} pipe");
+    }
+
+    let bytes = fs::read(path).unwrap();
+    let mut described = if bytes.len() < 100 {
+        format!("{mode:o} {}", String::from_utf8_lossy(&bytes))
+            .trim_end()
+            .to_owned()
+    } else {
         let digest = holdfast_protocol::chunks::digest([bytes.as_slice()]);
         format!("{mode:o} {} bytes, SHA-256 {}", bytes.len(), &digest[..16])
     };
-    let relative = |path: &Path| path.strip_prefix(directory).unwrap().display().to_string();
-    files(directory)
-        .iter()
-        .map(|path| (relative(path), describe(path)))
-        .collect()
+    if found.nlink() > 1 {
+        described += &format!(", {} names", found.nlink());
+    }
+    described
+}
+
+/// The recorded kind of extended attribute, and the named users and groups of the ACLs, as in `user:1001:4`.
+fn attributes(path: &Path) -> Vec<String> {
+    let read = |name: &str| {
+        let mut value = [0; 256];
+        let length = rustix::fs::lgetxattr(path, name, &mut value).ok()?;
+        Some(value[..length].to_vec())
+    };
+    let author = read("user.author").map(|value| format!("user.author={}", value.escape_ascii()));
+    let mut found: Vec<_> = author.into_iter().collect();
+
+    for (prefix, name) in [
+        ("", "system.posix_acl_access"),
+        ("default:", "system.posix_acl_default"),
+    ] {
+        let acl = read(name).unwrap_or_default();
+        // A version precedes the entries, which have a tag, permissions and an ID.
+        for [tag, _, permissions, _, id @ ..] in acl.get(4..).unwrap_or_default().as_chunks::<8>().0 {
+            let kind = match tag {
+                2 => "user",
+                8 => "group",
+                _ => continue,
+            };
+            found.push(format!(
+                "{prefix}{kind}:{}:{permissions}",
+                u32::from_le_bytes(*id)
+            ));
+        }
+    }
+    found
+}
+
+/// Describes each file, and each directory that has attributes, by path.
+fn contents(directory: &Path) -> Value {
+    let files = files(directory);
+    let parents = files.iter().map(|path| path.parent().unwrap());
+    let parents = parents.filter(|path| *path != directory);
+
+    let mut contents = json!({});
+    for path in files.iter().map(PathBuf::as_path).chain(parents) {
+        let mut words = attributes(path);
+        if !path.symlink_metadata().unwrap().is_dir() {
+            words.insert(0, describe(path));
+        }
+        if !words.is_empty() {
+            let relative = path.strip_prefix(directory).unwrap().as_os_str();
+            contents[relative.as_bytes().escape_ascii().to_string()] = json!(words.join(", "));
+        }
+    }
+    contents
 }
 
 /// Also restores from the recycle bin and from a held deletion, which need an undelete first.

@@ -7,7 +7,7 @@ use holdfast_api::protection::RecordedProtection;
 use holdfast_core::history::Provenance;
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
-use holdfast_engine::{Engine, Location, Password, SnapshotInfo, TAG_OMITTED};
+use holdfast_engine::{Engine, Location, Password, Repository, SnapshotInfo, TAG_METADATA, TAG_OMITTED};
 use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG};
 use serde_json::json;
 
@@ -18,15 +18,19 @@ use super::recording::{PASSWORD, Recording, assert_defined, parse, reencode};
 const KOPIA: &str = "kopia";
 const METADATA_TAG: &str = "kopiur-meta";
 
-/// The backups of the repository in `directory`.
-pub fn list(engine: &str, directory: &Path) -> Vec<SnapshotInfo> {
+pub fn open(engine: &str, directory: &Path) -> Box<dyn Repository> {
     let kopia = Kopia {
         binary: Some(KOPIA.into()),
         ..Kopia::default()
     };
     let engine: &dyn Engine = if engine == "kopia" { &kopia } else { &Restic };
     let repository = engine.open(&Location::from(directory), &Password::new(PASSWORD));
-    let listing = repository.unwrap().list().unwrap();
+    repository.unwrap()
+}
+
+/// The backups of the repository in `directory`.
+pub fn list(engine: &str, directory: &Path) -> Vec<SnapshotInfo> {
+    let listing = open(engine, directory).list().unwrap();
     assert!(listing.unreadable.is_empty(), "{:?}", listing.unreadable);
     listing.snapshots
 }
@@ -58,6 +62,7 @@ fn keep_every_key(engine: &str) {
                 "snapshotUid": backup.snapshot_uid,
                 "pinned": backup.pinned && backup.pin_is_ours,
                 "omitted": backup.tags.get(TAG_OMITTED),
+                "fileMetadata": backup.tags.get(TAG_METADATA),
                 "metadata": metadata,
                 "protection": reencode(PROTECTION_TAG, &tag(PROTECTION_TAG), RecordedProtection::decode),
             });
