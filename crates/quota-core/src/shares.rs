@@ -105,19 +105,20 @@ pub(super) fn hand_over(ledger: &Ledger, deleted: &[&Record]) -> Vec<Record> {
 /// Gives a size to the `records` at the locations `new`, and adds the records of their predecessors.
 ///
 /// The source's charge grows by the bytes that the backup added. A snapshot without a charged predecessor gets the
-/// size that `new` gives for it.
+/// size that `new` gives for it. The `renamed` records are no predecessors, because a pin has moved their charge.
 pub(super) fn estimate(
     ledger: &Ledger,
     namespace: &str,
     records: &mut BTreeMap<Location, Record>,
     new: BTreeMap<Location, Size>,
     safety_backups: &BTreeSet<&Location>,
+    renamed: &BTreeSet<String>,
 ) {
     if new.is_empty() {
         return;
     }
 
-    let mut newest = newest_by_source(ledger, namespace, records);
+    let mut newest = newest_by_source(ledger, namespace, records, renamed);
     let mut oldest_first: Vec<_> = new.into_iter().collect();
     oldest_first.sort_by_key(|(at, _)| records.get(at).and_then(taken_at));
 
@@ -132,7 +133,7 @@ pub(super) fn estimate(
 
         let is_newest = newest
             .get(&source)
-            .is_none_or(|newest| taken_at(newest) <= taken_at(&record));
+            .is_none_or(|newest| taken_at(newest) < taken_at(&record));
         if is_newest {
             if let Some(mut previous) = newest.remove(&source)
                 && let Some(split) = split_charge(&previous, &record)
@@ -143,6 +144,9 @@ pub(super) fn estimate(
                 records.insert(previous_at, previous);
             }
             newest.insert(source, record.clone());
+        } else {
+            // A newer snapshot may have the data, or the same snapshot under the ID that it had before a pin.
+            record.size = estimated(size_alone.bytes);
         }
 
         records.insert(at, record);
@@ -157,19 +161,25 @@ pub(super) fn carry_forward(mut history: &mut [Record]) {
     {
         let is_of_rollback = [previous.reason, new.reason].contains(&Reason::SafetyBackup);
         split.apply(previous, new, is_of_rollback);
+        if taken_at(previous) == taken_at(new) {
+            // An interrupted pin has left the snapshot charged under both of its IDs.
+            new.size = estimated(new.size.bytes);
+        }
         history = later;
     }
 }
 
-/// The newest charged snapshot of each source in the ledger, in its `updated` version if there is one.
+/// The newest charged snapshot of each source, in its `updated` version if there is one.
 fn newest_by_source(
     ledger: &Ledger,
     namespace: &str,
     updated: &BTreeMap<Location, Record>,
+    renamed: &BTreeSet<String>,
 ) -> BTreeMap<Source, Record> {
     let mut known: Vec<&Record> = ledger
         .of_namespace(namespace)
-        .filter(|record| record.state.is_charged())
+        .chain(updated.values().filter(|record| record.size.bytes.is_some()))
+        .filter(|record| record.state.is_charged() && !renamed.contains(&record.name))
         .collect();
     known.sort_by_key(|record| std::cmp::Reverse(taken_at(record)));
 

@@ -5,31 +5,29 @@
 //! only the Snapshots that are running or have changed since the last comparison.
 
 use super::cache::Kind;
-use super::ledger::cache::LedgerWrite;
 use super::ledger::{Item, SYNC_REQUEUE, persist};
 use super::{DIMENSIONS, QuotaContext};
 use crate::snapshot_quota::{EstimateHandler, SnapshotLookup, SnapshotQuota};
 use futures::future::BoxFuture;
-use holdfast_core::ids::RepositoryId;
+use holdfast_core::ids::{RepositoryId, SnapshotId};
 use holdfast_quota_core::admission::{Decision, LedgerState};
 use holdfast_quota_core::reservations::Reservations;
 use holdfast_quota_core::snapshots::{
     self, LimitUsage, Limits, Listing, Run, Runs, SnapshotFact, Stage, Tenant,
 };
 use holdfast_quota_core::tenancy::ancestors;
-use holdfast_quota_core::{Change, Dimension, Ledger, Location, Record};
+use holdfast_quota_core::{Dimension, Ledger, Location, Record};
 use holdfast_runtime::Error;
 use holdfast_runtime::queue::Next;
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// How long Snapshot events are collected before a comparison.
 const DEBOUNCE: Duration = Duration::from_millis(200);
-/// How often a listing is evaluated again after a write conflict.
+/// How often a listing is tried again after a write conflict, or while deletions are not written yet.
 const MAX_ATTEMPTS: usize = 20;
 /// The most changed Snapshots that are remembered per namespace.
 const MAX_CHANGED: usize = 1_000;
@@ -41,8 +39,6 @@ pub(crate) struct Snapshots {
     on_estimate: OnceLock<EstimateHandler>,
     /// Taken before the cache and ledger locks.
     namespaces: Mutex<AllPending>,
-    /// See [`Self::lock_artifacts`].
-    artifact_locks: Mutex<HashMap<String, Arc<AsyncMutex<()>>>>,
 }
 
 /// The state of each namespace that has any.
@@ -53,6 +49,8 @@ pub(crate) struct Pending {
     pub runs: Runs,
     /// Confirmed deletions that are not written yet.
     deleted: BTreeSet<Location>,
+    /// Whether a comparison is writing. Its estimates need a scan only if it fails.
+    is_writing: bool,
     /// `None` without a backup quota, or after too many changes.
     unrecorded: Option<Unrecorded>,
 }
@@ -120,20 +118,6 @@ impl Snapshots {
         result
     }
 
-    /// Keeps a comparison and a listing from writing the Artifacts of a namespace at the same time.
-    ///
-    /// A comparison moves a charge between two Artifacts with two writes. If a listing made the second write conflict, both
-    /// Artifacts would keep the charge until the next scan.
-    async fn lock_artifacts(&self, namespace: &str) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.artifact_locks.lock();
-            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-            Arc::clone(locks.entry(namespace.to_owned()).or_default())
-        };
-
-        lock.lock_owned().await
-    }
-
     /// Locks the state of all namespaces.
     pub fn lock(&self) -> MutexGuard<'_, AllPending> {
         self.namespaces.lock()
@@ -169,8 +153,6 @@ pub(crate) fn queue(ctx: &QuotaContext, namespace: &str) {
 
 /// Updates the Artifacts of a namespace from its Snapshots and its confirmed deletions.
 pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
-    let _artifacts = ctx.snapshots.lock_artifacts(namespace).await;
-
     let limited = ctx.is_limited(namespace) == Some(true);
     let deleted = ctx.snapshots.with(namespace, |pending| {
         if limited {
@@ -197,13 +179,12 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
         only: None,
     };
     let now = ctx.clock.now();
-    let charges = ctx.ledger.decide(|ledger| snapshots::sync(ledger, tenant, now));
-    persist(ctx, charges).await?;
-    let releases = ctx
-        .ledger
-        .decide(|ledger| snapshots::deleted(ledger, &deleted, now));
-    persist(ctx, releases).await?;
+    ctx.snapshots.with(namespace, |pending| pending.is_writing = true);
+    let written = write_changes(ctx, tenant, &deleted, now).await;
+    ctx.snapshots
+        .with(namespace, |pending| pending.is_writing = false);
     report_estimates(ctx, namespace);
+    written?;
 
     ctx.snapshots.with(namespace, |pending| {
         pending.deleted.retain(|at| !deleted.contains(at));
@@ -228,9 +209,25 @@ pub(crate) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
     Ok(Next::AwaitChange)
 }
 
+async fn write_changes(
+    ctx: &QuotaContext,
+    tenant: Tenant<'_>,
+    deleted: &BTreeSet<Location>,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let charges = ctx.ledger.decide(|ledger| snapshots::sync(ledger, tenant, now));
+    persist(ctx, charges).await?;
+    let releases = ctx
+        .ledger
+        .decide(|ledger| snapshots::deleted(ledger, deleted, now));
+    persist(ctx, releases).await
+}
+
 fn report_estimates(ctx: &QuotaContext, namespace: &str) {
     if let Some(on_estimate) = ctx.snapshots.on_estimate.get()
-        && ctx.ledger.read(|ledger| ledger.usage(namespace).estimated()) > 0
+        && ctx
+            .ledger
+            .read(|ledger| ledger.of_namespace(namespace).any(Record::is_estimated))
     {
         on_estimate(namespace);
     }
@@ -249,30 +246,25 @@ async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), E
             .take_if(|namespace| ctx.is_limited(namespace) != Some(true));
     }
 
+    let repository = snapshots::location(&listing.repository, &SnapshotId::default()).base_uri;
+    let has_deletions = |pending: &Pending| pending.deleted.iter().any(|at| at.base_uri == repository);
     for _ in 0..MAX_ATTEMPTS {
+        // A deletion that is written after the listing would hand its charge to a snapshot that already has it.
+        if ctx.snapshots.lock().values().any(has_deletions) {
+            tokio::time::sleep(DEBOUNCE).await;
+            continue;
+        }
+
         let writes = ctx
             .ledger
             .decide(|ledger| snapshots::listed(ledger, &listing, ctx.clock.now()));
-        match persist_listing(ctx, writes).await {
+        match persist(ctx, writes).await {
             Err(Error::Conflict) => tokio::time::sleep(DEBOUNCE).await,
             result => return result,
         }
     }
 
     Err(Error::Conflict)
-}
-
-/// Locks a namespace for one write at a time, so that a large listing does not delay the charges of new backups.
-async fn persist_listing(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(), Error> {
-    for write in writes {
-        let _artifacts = match &write.change {
-            Change::Write(record) => Some(ctx.snapshots.lock_artifacts(record.namespace()).await),
-            Change::Remove { .. } => None,
-        };
-        persist(ctx, vec![write]).await?;
-    }
-
-    Ok(())
 }
 
 impl SnapshotQuota for QuotaContext {
@@ -315,8 +307,12 @@ impl SnapshotQuota for QuotaContext {
         repository: &RepositoryId,
         storage: Option<&str>,
     ) -> BTreeMap<String, Timestamp> {
-        self.ledger
-            .read(|ledger| snapshots::measurement::estimated_since(ledger, repository, storage))
+        let all = self.snapshots.lock();
+        let mut since = self
+            .ledger
+            .read(|ledger| snapshots::measurement::estimated_since(ledger, repository, storage));
+        since.retain(|namespace, _| all.get(namespace).is_none_or(|pending| !pending.is_writing));
+        since
     }
 
     fn charges(&self, namespace: &str) -> Vec<Record> {
@@ -432,107 +428,4 @@ fn decide(ctx: &QuotaContext, namespace: &str, run: Run, purpose: Purpose<'_>) -
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{cache, testing};
-    use holdfast_api::names;
-    use holdfast_quota_core::snapshots::{Listed, Stored};
-    use serde_json::json;
-
-    const NAMESPACE: &str = "tenant-acme";
-
-    /// A backup of 1,000 bytes that never change. The first has the number 0.
-    fn unchanged_backup(number: i64) -> Stored {
-        let added_bytes = if number == 0 { 1_000 } else { 0 };
-        let taken_at = Timestamp::from_second(number).ok();
-
-        Stored {
-            at: snapshots::location(&"repository".into(), &number.to_string().as_str().into()),
-            snapshot: snapshots::entry("source", taken_at, Some(1_000), Some(added_bytes)),
-            first_of_source: number == 0,
-            storage: None,
-        }
-    }
-
-    fn owner_of(stored: Stored) -> SnapshotFact {
-        SnapshotFact {
-            uid: stored.at.key.clone(),
-            name: stored.at.key.clone(),
-            version: "1".to_owned(),
-            created_at: None,
-            policy: "policy".to_owned(),
-            stage: Stage::Owns(stored),
-            safety_until: None,
-        }
-    }
-
-    fn listing_of(stored: Stored) -> Listing {
-        let listed = Listed {
-            snapshot: stored.snapshot,
-            stored_bytes: Some(1_000),
-            namespace: Some(NAMESPACE.to_owned()),
-            policy: "policy".to_owned(),
-        };
-
-        Listing {
-            repository: "repository".into(),
-            storage: None,
-            only_namespace: None,
-            started_at: Timestamp::now(),
-            snapshots: [(stored.at, listed)].into(),
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn shared_data_is_charged_once_if_a_scan_and_a_backup_finish_together() {
-        let ctx = testing::synced_context(testing::api_server().client());
-        let quota = json!({
-            "metadata": { "name": "backups", "namespace": NAMESPACE },
-            "spec": { "hard": { names::QUOTA_SIZE: "1Mi" } },
-        });
-        let quota = cache::wire::quota(serde_json::from_value(quota).expect("a ResourceQuota"));
-        ctx.observe(cache::Change::Set(quota));
-
-        let facts = Arc::new(Mutex::new(vec![owner_of(unchanged_backup(0))]));
-        let cached = Arc::clone(&facts);
-        ctx.connect(
-            Box::new(move |_, _| Some(cached.lock().clone())),
-            Box::new(|_| {}),
-        );
-        reconcile(&ctx, NAMESPACE).await.expect("reconciled");
-
-        facts.lock().push(owner_of(unchanged_backup(1)));
-        let scan = ctx.listed(listing_of(unchanged_backup(0)));
-        let (_, scanned) = tokio::join!(reconcile(&ctx, NAMESPACE), scan);
-        scanned.expect("applied");
-        reconcile(&ctx, NAMESPACE).await.expect("reconciled");
-
-        let sizes: Vec<i64> = ctx
-            .ledger
-            .read(|ledger| ledger.records().filter_map(|record| record.size.bytes).collect());
-        assert_eq!((sizes.len(), sizes.iter().sum::<i64>()), (2, 1_000));
-    }
-
-    #[test]
-    fn quota_check_reads_only_snapshots_changed_since_the_last_comparison() {
-        let names = |all: &[&str]| Some(all.iter().map(ToString::to_string).collect::<BTreeSet<_>>());
-        let mut pending = Pending::default();
-        pending.mark_changed("unlimited");
-        assert!(pending == Pending::default(), "no state without a quota");
-        pending.start_comparison();
-        pending.mark_changed("a");
-        assert_eq!(pending.names_to_check(), None);
-        pending.finish_comparison(&[]);
-        assert_eq!(pending.names_to_check(), names(&["a"]));
-        pending.start_comparison();
-        pending.mark_changed("b");
-        assert_eq!(pending.names_to_check(), names(&["a", "b"]));
-        pending.finish_comparison(&[]);
-        assert_eq!(pending.names_to_check(), names(&["b"]));
-
-        pending.start_comparison();
-        (0..MAX_CHANGED).for_each(|n| pending.mark_changed(&n.to_string()));
-        pending.finish_comparison(&[]);
-        assert_eq!(pending.names_to_check(), None, "changes were dropped");
-    }
-}
+mod tests;

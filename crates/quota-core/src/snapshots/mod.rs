@@ -7,6 +7,7 @@
 mod admission;
 pub mod measurement;
 pub mod verdict;
+mod writes;
 
 pub use admission::{LimitUsage, Limits, Run, Runs};
 
@@ -237,27 +238,10 @@ pub(super) fn is_releasable(record: &Record) -> bool {
     !matches!(record.state, State::Released | State::Unknown)
 }
 
-/// The writes for the records that changed. Charges come first, so that a crash in between frees nothing.
-fn writes(ledger: &Ledger, records: impl IntoIterator<Item = Record>) -> Vec<Change> {
-    let mut changed: Vec<Record> = records
-        .into_iter()
-        .filter(|record| ledger.get(&record.name) != Some(record))
-        .collect();
-
-    let shrinks = |record: &Record| {
-        ledger
-            .get(&record.name)
-            .is_some_and(|old| old.size.bytes > record.size.bytes)
-    };
-    changed.sort_by_key(|record| (!record.state.is_charged(), shrinks(record)));
-
-    changed.into_iter().map(Change::write).collect()
-}
-
 /// Computes the changes that make a namespace's records match its Snapshot objects.
 #[must_use]
 pub fn sync(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> Vec<Change> {
-    writes(ledger, desired_records(ledger, tenant, now).into_values())
+    writes::guarded(ledger, desired_records(ledger, tenant, now).into_values())
 }
 
 /// The records of a namespace's snapshots as its Snapshot objects imply them.
@@ -346,7 +330,10 @@ impl<'a> DesiredRecords<'a> {
 
         if record.size.bytes.is_none() {
             record.snapshot = Some(Box::new(stored.snapshot.clone()));
-            if let Some(old) = previous.iter().find(|old| old.size.bytes.is_some()) {
+            if let Some(old) = previous
+                .iter()
+                .find(|old| is_releasable(old) && old.size.bytes.is_some())
+            {
                 record.size = old.size;
             } else {
                 self.without_size.insert(stored.at.clone(), stored.size_alone());
@@ -386,6 +373,7 @@ impl<'a> DesiredRecords<'a> {
             &mut records,
             self.without_size,
             &self.safety_backups,
+            &self.renamed,
         );
 
         let strategy = strategy();
@@ -423,7 +411,7 @@ pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) 
     let freed = records
         .iter()
         .map(|record| released(record, Reason::SnapshotDeleted, now));
-    writes(ledger, freed.chain(shares::hand_over(ledger, &records)))
+    writes::guarded(ledger, freed.chain(shares::hand_over(ledger, &records)))
 }
 
 /// The location of the record's snapshot, if it is in this repository and not in another copy of it.
@@ -476,6 +464,25 @@ impl Listing {
             .is_some_and(|at| self.started_at.duration_since(at) > MIN_AGE)
     }
 
+    fn is_later_than(&self, record: &Record) -> bool {
+        record.times.last_backup_at < Some(self.started_at)
+    }
+
+    /// Whether the record has the old or the new ID of a pin during the scan. After a failed write, the old ID may have no record.
+    fn has_missed_pin(&self, at: &Location, record: &Record) -> bool {
+        if record.reason == Reason::ChargedToOtherArtifact {
+            return record.times.released_at >= Some(self.started_at) && self.snapshots.contains_key(at);
+        }
+
+        let Some(new) = &record.snapshot else { return false };
+        let is_old_id =
+            |old: &Listed| old.snapshot.source == new.source && old.snapshot.taken_at == new.taken_at;
+        new.taken_at.is_some()
+            && !self.is_later_than(record)
+            && !self.snapshots.contains_key(at)
+            && self.snapshots.values().any(is_old_id)
+    }
+
     /// Whether a listed snapshot was released before the scan, and no other record has taken over its charge.
     fn has_reappeared(&self, ledger: &Ledger, at: &Location, record: &Record) -> bool {
         let released_before_scan = record
@@ -512,14 +519,15 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
     // only if all of them are applied, so none is.
     let pinned_in: BTreeSet<&str> = covered
         .iter()
-        .filter(|(_, record)| record.reason == Reason::ChargedToOtherArtifact)
-        .filter(|(_, record)| record.times.released_at >= Some(listing.started_at))
+        .filter(|(at, record)| listing.has_missed_pin(at, record))
         .map(|(_, record)| record.namespace())
         .collect();
 
     let mut records = Vec::new();
     let mut freed = Vec::new();
+    let mut unsettled = Vec::new();
     for (at, record) in covered {
+        let is_pinned = pinned_in.contains(record.namespace());
         match listing.snapshots.get(at) {
             Some(found) if !is_releasable(record) && listing.has_reappeared(ledger, at, record) => {
                 let mut reappeared = measured(charged(record), found);
@@ -529,7 +537,14 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
             None if is_releasable(record) && listing.must_include(record) => {
                 freed.push(released(record, Reason::SnapshotDeleted, now));
             }
-            _ if pinned_in.contains(record.namespace()) => {}
+            // The snapshot is too young to be freed, or a pin keeps the sizes from being applied. An estimate asks for
+            // another scan.
+            None if record.state.is_charged() && (listing.is_later_than(record) || is_pinned) => unsettled
+                .push(Record {
+                    size: shares::estimated(record.size.bytes),
+                    ..record.clone()
+                }),
+            _ if is_pinned => {}
             Some(found) => records.push(measured(record.clone(), found)),
             None if record.state.is_charged() => records.push(record.clone()),
             None => {}
@@ -554,7 +569,14 @@ pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change>
 
     // A snapshot that was deleted during the scan passes its bytes on, but its own record stays as it is.
     charge_later_backups(&mut records, listing);
-    writes(ledger, records.into_iter().filter(is_releasable).chain(freed))
+    writes::repeatable(
+        ledger,
+        records
+            .into_iter()
+            .filter(is_releasable)
+            .chain(unsettled)
+            .chain(freed),
+    )
 }
 
 /// Charges the backups that ended during a scan as if they had ended after it: they take over the measured bytes of

@@ -1,6 +1,8 @@
 //! Tests how Holdfast's own Snapshots are charged, including random histories with crashes between any two writes.
 //! The simulation tracks the repository's contents independently of the ledger.
 
+mod shared_data;
+
 use super::support::{DIMENSIONS, NS, apply, t};
 use holdfast_quota_core::admission::{Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::inventory::{self, Layout, ListingAccumulator, Scope};

@@ -15,10 +15,17 @@ use holdfast_runtime::Error;
 use holdfast_runtime::events::reference_of_kind;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, PropagationPolicy};
+use std::collections::HashMap;
 
-/// Persists changes in order, stopping at the first error without rolling back.
+/// Persists changes in order, stopping at the first error without rolling back. A second write of a record is
+/// conditional on the version that the first one produced.
 pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(), Error> {
-    for write in writes {
+    let mut written = HashMap::new();
+    for mut write in writes {
+        if let Some(earlier) = written.remove(write.change.name()) {
+            (write.before, write.version) = earlier;
+        }
+
         holdfast_runtime::log::step(&write.change);
         let version = match &write.change {
             Change::Write(record) => write_record(ctx, record, &write).await?,
@@ -34,8 +41,11 @@ pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(),
         {
             ctx.metrics.quota.transition(record);
         }
-        for namespace in ctx.ledger.wrote(&write.change, version) {
+        for namespace in ctx.ledger.wrote(&write.change, version.clone()) {
             ctx.queue_publish(namespace);
+        }
+        if let Change::Write(record) = write.change {
+            written.insert(record.name.clone(), (Some(*record), version.or(write.version)));
         }
     }
 

@@ -107,14 +107,23 @@ impl LimitedTenant {
         self.until_charged_once().await
     }
 
-    /// Waits until two snapshots count, and their 1Mi of unchanged data is charged once, within 10 %.
+    /// Waits until two snapshots count, and their 1Mi of unchanged data is charged once.
     async fn until_charged_once(&self) -> Result<()> {
-        until("two snapshots to be charged about 1Mi", TIMEOUT, || async {
+        self.until_charged(2, 1).await
+    }
+
+    /// Waits until `count` snapshots are charged `mebibytes`, within 10 %.
+    pub async fn until_charged(&self, count: i64, mebibytes: i64) -> Result<()> {
+        let (what, least) = (
+            format!("{count} snapshots to be charged about {mebibytes}Mi"),
+            mebibytes << 20,
+        );
+        until(&what, TIMEOUT, || async {
             let used = self.tenant.used().await?;
             let units = |key: &str| amount::units(used.get(key)?).ok();
             let size_fits =
-                units(names::QUOTA_SIZE).is_some_and(|bytes| (1 << 20..(11 << 20) / 10).contains(&bytes));
-            Ok(if size_fits && units(names::QUOTA_COUNT) == Some(2) {
+                units(names::QUOTA_SIZE).is_some_and(|bytes| (least..least * 11 / 10).contains(&bytes));
+            Ok(if size_fits && units(names::QUOTA_COUNT) == Some(count) {
                 Poll::Ready(())
             } else {
                 Poll::Pending(format!("{used:?}"))
