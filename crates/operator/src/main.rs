@@ -195,8 +195,8 @@ fn init_logging(format: LogFormat) {
         LogFormat::Json => output.json().boxed(),
     };
 
-    let is_within_limit = log::rate_limit();
-    let limit = dynamic_filter_fn(move |event, _| is_within_limit(event));
+    let is_logged = log::filter();
+    let limit = dynamic_filter_fn(move |event, _| is_logged(event));
     let subscriber = tracing_subscriber::registry().with(output);
     subscriber.with(limit).with(filter).init();
 }

@@ -100,7 +100,8 @@ struct SlimVersion {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SlimStatus {
-    conditions: Vec<SlimCondition>,
+    /// Null in a new CRD.
+    conditions: Option<Vec<SlimCondition>>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -115,7 +116,7 @@ fn usable(interest: &Interest, slim: &SlimCrd) -> Option<Watched> {
     let established = slim
         .status
         .iter()
-        .flat_map(|status| &status.conditions)
+        .flat_map(|status| status.conditions.iter().flatten())
         .any(|condition| condition.r#type == "Established" && condition.status == "True");
 
     let spec = &slim.spec;
@@ -359,6 +360,17 @@ mod tests {
         );
         assert_eq!(of("schedules.velero.io"), None);
         assert_eq!(of("backups.example.org"), None);
+    }
+
+    #[test]
+    fn new_crd_with_null_conditions_is_pending() {
+        let new = json!({
+            "metadata": { "name": "backups.velero.io" },
+            "spec": { "versions": [{ "name": "v1", "served": true }] },
+            "status": { "conditions": null, "storedVersions": ["v1"] },
+        });
+        let slim: SlimCrd = serde_json::from_value(new).unwrap();
+        assert_eq!(usable(&Interest::Fixed(Kind::VeleroBackup, "v1"), &slim), None);
     }
 
     #[test]

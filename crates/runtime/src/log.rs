@@ -27,10 +27,15 @@ const LINES_PER_MINUTE: u64 = 20;
 
 /// A log filter that limits the lines per minute of each statement that an unauthenticated request can reach. Debug
 /// lines are not limited.
-pub fn rate_limit() -> impl Fn(&Metadata<'_>) -> bool {
+///
+/// It drops the warnings of kube's client, which quote the whole response if it cannot be decoded. The caller gets the error.
+pub fn filter() -> impl Fn(&Metadata<'_>) -> bool {
     let windows = Mutex::new(HashMap::new());
 
     move |event| {
+        if event.target() == "kube_client::client" && *event.level() == Level::WARN {
+            return false;
+        }
         if *event.level() > Level::INFO || !EXPOSED.iter().any(|module| event.target().starts_with(module)) {
             return true;
         }

@@ -467,7 +467,7 @@ async fn flood_of_one_log_line_is_limited_and_hides_no_other() {
     use tracing_subscriber::prelude::*;
 
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let is_within_limit = holdfast_runtime::log::rate_limit();
+    let is_within_limit = holdfast_runtime::log::filter();
     let _guard = tracing_subscriber::registry()
         .with(tracing_subscriber::fmt::layer().with_writer(file.reopen().expect("opened")))
         .with(dynamic_filter_fn(move |event, _| is_within_limit(event)))
@@ -487,4 +487,26 @@ async fn flood_of_one_log_line_is_limited_and_hides_no_other() {
         ["forged", "deleted", "rare"].map(|line| log.matches(line).count()),
         [40, 200, 2]
     );
+}
+
+#[tokio::test]
+async fn response_that_cannot_be_decoded_is_not_logged() {
+    use tracing_subscriber::filter::dynamic_filter_fn;
+    use tracing_subscriber::prelude::*;
+
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let is_logged = holdfast_runtime::log::filter();
+    let _guard = tracing_subscriber::registry()
+        .with(tracing_subscriber::fmt::layer().with_writer(file.reopen().expect("opened")))
+        .with(dynamic_filter_fn(move |event, _| is_logged(event)))
+        .set_default();
+
+    let server = axum::Router::new().fallback(async || r#"{"data":{"password":"c2VjcmV0"},"type":1}"#);
+    let secrets: kube::Api<k8s_openapi::api::core::v1::Secret> =
+        kube::Api::default_namespaced(kube::Client::new(server, "default"));
+    let error = secrets.get("password").await.expect_err("the type is no string");
+    tracing::warn!(%error, "cannot read the Secret");
+
+    let log = std::fs::read_to_string(file.path()).expect("read");
+    assert!(log.contains("invalid type") && !log.contains("c2VjcmV0"), "{log}");
 }
