@@ -6,6 +6,7 @@
 mod control_planes;
 mod interrupt;
 mod kopia_copy;
+mod operator_logs;
 mod report;
 mod results;
 mod runner;

@@ -1,14 +1,17 @@
 //! Starts a cluster, installs Holdfast and runs end-to-end scenarios on each selected engine.
 
-use anyhow::Result;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
 use serde_json::json;
 
 use super::report::Outcome;
 use super::runner::Env;
 use super::selection::{Need, Test};
 use super::stages::Stage;
-use super::{Cleanup, Context, Engine};
+use super::{Cleanup, Context, Engine, operator_logs};
 use crate::cluster::{IpFamily, Running};
+use crate::progress::print_line;
 use crate::{cluster, deploy, image, sh};
 
 /// The name of the test cluster, distinct from the developer's default cluster.
@@ -187,9 +190,7 @@ fn run(context: &Context, label: &str, tests: &[&Test], env: &Env) -> Outcome {
             env.push(("KOPIA_BIN", kopia.into()));
         }
         let label = format!("{label}-{}", name.to_lowercase());
-        let result = context
-            .runner()
-            .and_then(|runner| runner.nextest(context, "e2e", &label, &tests, env));
+        let result = run_with_operator_logs(context, &label, &tests, env);
         outcome.extend(
             result
                 .unwrap_or_else(|error| Outcome::of(&label, Err(error)))
@@ -197,4 +198,26 @@ fn run(context: &Context, label: &str, tests: &[&Test], env: &Env) -> Outcome {
         );
     }
     outcome
+}
+
+fn run_with_operator_logs(context: &Context, label: &str, tests: &[&Test], env: Env) -> Result<Outcome> {
+    let runner = context.runner()?;
+    let (_, kubeconfig) = env
+        .iter()
+        .find(|(name, _)| *name == KUBECONFIG)
+        .context("the scenarios have no kubeconfig")?
+        .clone();
+    // Like the scenarios, prefer the kubectl beside the kubeconfig.
+    let beside = Path::new(&kubeconfig).with_file_name("kubectl");
+    let program = if beside.exists() { beside } else { "kubectl".into() };
+    let kubectl = || sh::cmd(&program, ["--kubeconfig".as_ref(), kubeconfig.as_os_str()]);
+
+    let directory = context.logs.join(format!("{label}-operator"));
+    let outcome = operator_logs::record(&directory, kubectl, || {
+        runner.nextest(context, "e2e", label, tests, env)
+    })?;
+    if outcome.failures().count() > 0 {
+        print_line(format!("the operator's logs are in {}", directory.display()));
+    }
+    Ok(outcome)
 }
