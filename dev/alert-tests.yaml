@@ -103,6 +103,8 @@ tests:
         values: 1x12 stale
       - series: kopiur_pvc_problem{namespace="a", policy="p", pvc="db", reason="RestoreTestFailed", level="error"}
         values: 1x12 stale
+      - series: kopiur_pvc_problem{namespace="a", policy="p", pvc="db", reason="HooksMissing", level="error"}
+        values: 1x12 stale
       - series: kopiur_pvc_problem{namespace="a", pvc="half", reason="RestoreIncomplete", level="error"}
         values: 1x12 stale
       - series: kopiur_pvc_problem{namespace="a", pvc="lost", repository="one", reason="PvcMissing", level="error"}
@@ -120,6 +122,7 @@ tests:
           - { labels: '{alertname="KopiurBackupStale", namespace="a", policy="p", pvc="late"}', value: 1 }
           - { labels: '{alertname="KopiurSnapshotsGated", namespace="a", policy="p"}', value: 1 }
           - { labels: '{alertname="RestoreTestFailed", namespace="a", policy="p"}', value: 1 }
+          - { labels: '{alertname="HooksMissing", namespace="a", policy="p"}', value: 1 }
           - { labels: '{alertname="RestoreIncomplete", namespace="a", pvc="half"}', value: 1 }
           - { labels: '{alertname="PvcDataPossiblyLost", namespace="a", pvc="lost", reason="PvcMissing"}', value: 1 }
           - { labels: '{alertname="BackedUpNamespaceMissing", namespace="a"}', value: 1 }

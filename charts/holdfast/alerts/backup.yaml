@@ -18,7 +18,7 @@
       severity: warning
     annotations:
       summary: '{{ $value }} backups are held in the recycle bin of {{ $labels.repo_kind }} {{ $labels.repo_name }}'
-      description: Emptying the recycle bin would lose too many days of history, or a source's last backup
+      description: Emptying the recycle bin would lose too many days of history, or a backup that nothing replaces
         (ExpiryHeld). The data is kept until a user approves its expiry or undeletes it.
       runbook_url: docs/runbooks/expiry-held.md
   - alert: BackupHistoryAtRisk
@@ -145,6 +145,15 @@
       summary: The restore test of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} failed
       description: The application may not work with its newest backup.
       runbook_url: docs/runbooks/restore-failed.md
+  - alert: HooksMissing
+    expr: max by (namespace, policy) (kopiur_pvc_problem{reason="HooksMissing"})
+    for: 30m
+    labels:
+      severity: warning
+    annotations:
+      summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} was recovered without its hooks
+      description: New backups can be inconsistent or have an old dump.
+      runbook_url: docs/runbooks/snapshots-failing.md
   # The following alerts have Kopiur's names, so that existing routes and silences apply.
   - alert: KopiurSnapshotFailed
     expr: max by (namespace, policy) (kopiur_snapshot_consecutive_failures) > 0

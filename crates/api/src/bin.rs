@@ -179,7 +179,7 @@ pub struct Hold {
 /// Why a bin entry cannot expire without approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum HoldReason {
-    /// It is the last stored backup of a PVC that a policy backs up.
+    /// It is the best stored backup of a PVC that a policy backs up, or the last one before a PVC lost data.
     LastSnapshot,
     /// Emptying the bin would leave too many days without a backup.
     ThresholdExceeded,
@@ -259,18 +259,6 @@ impl DeletedSnapshot {
     #[must_use]
     pub fn is_pinned(&self) -> bool {
         self.spec.snapshot.pin || self.spec.snapshot.pinned
-    }
-
-    /// The start of the backup, if a time may select it: it is not a safety backup, inconsistent or vanished, and no Job
-    /// is deleting its data.
-    #[must_use]
-    pub fn start_if_usable(&self) -> Option<Timestamp> {
-        let binned = &self.spec.snapshot;
-        if binned.safety_backup || binned.restarted_pod.is_some() || binned.vanished || self.has_delete_job()
-        {
-            return None;
-        }
-        binned.timing.start_time
     }
 
     /// The time that the backup's data is from.

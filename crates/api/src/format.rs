@@ -106,15 +106,32 @@ pub struct ObjectLock {
     pub period: SignedDuration,
 }
 
-impl Parameters {
-    /// The S3 retention mode and period, if `blobRetention` enables locks.
+impl BlobRetention {
+    /// The setting with this S3 retention mode and period. `None` for any other mode.
+    #[must_use]
+    pub fn new(mode: &str, seconds: u64) -> Option<Self> {
+        let period = format!("{seconds}s");
+        let lock = |name| {
+            (mode == name).then(|| LockPeriod {
+                period: period.clone(),
+            })
+        };
+        let setting = Self {
+            governance: lock("GOVERNANCE"),
+            compliance: lock("COMPLIANCE"),
+            disabled: false,
+        };
+        setting.object_lock().map(|_| setting)
+    }
+
+    /// The S3 retention mode and period, unless locks are disabled.
     #[must_use]
     pub fn object_lock(&self) -> Option<ObjectLock> {
-        let BlobRetention {
+        let Self {
             governance,
             compliance,
             disabled: _, // Excludes the other two.
-        } = self.blob_retention.as_ref()?;
+        } = self;
         let (mode, LockPeriod { period }) = match compliance {
             Some(lock) => ("COMPLIANCE", lock),
             None => ("GOVERNANCE", governance.as_ref()?),
@@ -125,7 +142,9 @@ impl Parameters {
             period: duration(period)?,
         })
     }
+}
 
+impl Parameters {
     /// `epoch.minDuration`, if set and valid.
     #[must_use]
     pub fn epoch_min_duration(&self) -> Option<SignedDuration> {

@@ -287,6 +287,9 @@ pub const STOP_ACCEPTED: &str = "kopiur.home-operations.com/stop-accepted";
 /// Annotation on a SnapshotPolicy: `"true"` if `restore --all` created it. A repeated command may add the PVCs and the
 /// recorded settings that were left out.
 pub const RECOVERED: &str = "kopiur.home-operations.com/recovered";
+/// Annotation on a recovered SnapshotPolicy: the recorded `spec.hooks` that nobody has confirmed, as JSON, or `{}` if the
+/// record lacks their content. They never run. Removing the annotation accepts their lack.
+pub const HOOKS_MISSING: &str = "kopiur.home-operations.com/hooks-missing";
 /// Annotation on a PVC that names a volume populator: the PVC whose backup it receives, if that has another name. On a
 /// cache PVC: the PVC whose backups use the cache.
 pub const SOURCE_PVC: &str = "kopiur.home-operations.com/source-pvc";

@@ -168,6 +168,24 @@ impl SnapshotPolicySpec {
 }
 
 impl SnapshotPolicy {
+    /// The hooks that a recovery left out, until a user adds hooks or accepts their lack. Empty if their content is unknown.
+    #[must_use]
+    pub fn missing_hooks(&self) -> Option<Hooks> {
+        let text = self
+            .metadata
+            .annotations
+            .as_ref()?
+            .get(crate::names::HOOKS_MISSING)?;
+        let is_missing = self.spec.hooks.is_none();
+        is_missing.then(|| serde_json::from_str(text).unwrap_or_default())
+    }
+
+    /// The hooks that the policy has or should have. Never run these, because the missing ones can be forged.
+    #[must_use]
+    pub fn intended_hooks(&self) -> Option<Hooks> {
+        self.spec.hooks.clone().or_else(|| self.missing_hooks())
+    }
+
     /// The PVCs that the spec names, followed by those that the status reports as selected. A selected PVC that is
     /// being deleted gets no more backups, but is included while its health reports that.
     #[must_use]

@@ -19,6 +19,8 @@ use serde_with::skip_serializing_none;
 pub const SIZE_LIMIT: usize = holdfast_core::catalog::PROTECTION_LIMIT;
 /// Maximum number of recorded schedules.
 pub const SCHEDULES_LIMIT: usize = 8;
+/// The entry of [`RecordedProtection::unrecorded`] for hooks whose content is unknown.
+pub const HOOKS: &str = "hooks";
 
 /// The labels and annotations with which deployment tools mark their objects.
 const MANAGER_KEYS: [(&str, Manager); 6] = [
@@ -165,7 +167,11 @@ impl RecordedProtection {
             |record| record.truncated |= record.test.take().is_some(),
             |record| record.truncated |= record.selector.take().is_some(),
             |record| record.truncated |= record.files.take().is_some(),
-            |record| record.truncated |= record.hooks.take().is_some(),
+            |record| {
+                record
+                    .unrecorded
+                    .extend(record.hooks.take().map(|_| HOOKS.to_owned()))
+            },
             |record| record.truncated |= record.user.take().is_some(),
         ];
 
@@ -225,6 +231,14 @@ impl RecordedProtection {
             && self.deletion_policy != Some(DeletionPolicy::Unknown)
             && self.adoption != Some(AdoptionMode::Unknown)
             && hooks.all(|hook| hook.workload_exec.is_some())
+    }
+
+    /// The hooks that the policy had. Empty if their content was too large to record, or is unreadable.
+    #[must_use]
+    pub fn intended_hooks(&self) -> Option<Hooks> {
+        let is_unrecorded = self.unrecorded.iter().any(|path| path == HOOKS);
+        let recorded = self.hooks.clone().filter(|hooks| *hooks != Hooks::default());
+        recorded.or(is_unrecorded.then(Hooks::default))
     }
 
     /// Whether the backups ran as root or with the group 0.

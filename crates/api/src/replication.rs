@@ -115,6 +115,7 @@ pub struct ReplicationRun {
     /// Succeeded, DeleteExtraSkipped, SnapshotsDamaged, SourceSnapshotsMissing or OperationFailed.
     pub reason: String,
     /// Value of the `allow-destination-deletion` annotation that approves removing the backups that the source lost.
+    /// It stays until a run copies again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approval_token: Option<String>,
     /// Human-readable result.

@@ -3,7 +3,7 @@
 
 use crate::backend::Backend;
 pub use crate::catalog::{Catalog, CatalogRetain, CatalogStatus, ScanDue, ScanProgress};
-use crate::format::{BlobRetentionStatus, Ecc, Parameters};
+use crate::format::{BlobRetention, BlobRetentionStatus, Ecc, ObjectLock, Parameters};
 use crate::maintenance::RepositoryMaintenance;
 use crate::mover::MoverDefaults;
 use crate::server::{Server, ServerStatus};
@@ -84,6 +84,24 @@ pub struct RepositorySpec {
     pub parameters: Option<Parameters>,
     /// Not supported yet.
     pub seed: Option<UnsupportedValue>,
+}
+
+impl RepositorySpec {
+    /// Whether `mode` or `backend.s3.pointInTime` forbids writes through this object.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.mode == Mode::ReadOnly || self.backend.storage().point_in_time().is_some()
+    }
+
+    /// The locks to extend: those of `parameters.blobRetention`, or else those that a writable repository stores.
+    #[must_use]
+    pub fn object_lock(&self, status: &RepositoryStatus) -> Option<ObjectLock> {
+        match self.parameters.as_ref().and_then(|p| p.blob_retention.as_ref()) {
+            Some(setting) => setting.object_lock(),
+            None if self.is_read_only() => None,
+            None => status.stored_blob_retention.as_ref()?.object_lock(),
+        }
+    }
 }
 
 /// ClusterRepository is an encrypted kopia or restic repository shared by several namespaces.
@@ -434,6 +452,8 @@ pub struct RepositoryStatus {
     pub server: Option<ServerStatus>,
     /// State of the S3 object locks. Unset until all existing data has been locked.
     pub blob_retention: Option<BlobRetentionStatus>,
+    /// The S3 Object Lock setting that the repository itself stores. It applies if the spec has no `blobRetention`.
+    pub stored_blob_retention: Option<BlobRetention>,
     /// Status of connection attempts.
     pub connection: Option<ConnectionStatus>,
     /// Number of namespaces that may use a ClusterRepository.

@@ -9,13 +9,13 @@ use crate::views::SnapshotView;
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups, UnfinishedRestore, accepted_before};
 use holdfast_api::terminating::TerminatingPvc;
-use holdfast_api::{names, provenance, workload};
+use holdfast_api::{DeletedSnapshot, names, provenance, workload};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
-use holdfast_core::history::{Flaw, is_future};
+use holdfast_core::history::{Backup, Flaw, Grade, Place, is_future};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// What a PVC's metadata says about its data.
@@ -96,12 +96,13 @@ pub fn of_pvc(
     key: &ObjectKey,
     pvc: Option<&PersistentVolumeClaim>,
     snapshots: &[Arc<SnapshotView>],
+    binned: &[&DeletedSnapshot],
     now: Timestamp,
 ) -> PvcHealth {
     let state = pvc
         .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
         .map(PvcState::of);
-    let mut facts = facts(state.as_ref(), snapshots, now);
+    let mut facts = facts(state.as_ref(), snapshots, binned.iter().copied(), now);
     facts.is_terminating = pvc.and_then(TerminatingPvc::of).is_some();
     accept_if_retired(&mut facts, state.as_ref());
     let health = evaluate(&facts, now);
@@ -116,21 +117,29 @@ pub fn of_pvc(
     PvcHealth::new(&key.namespace, &key.name, repository, &health)
 }
 
-/// The facts that follow from a PVC and its Snapshots alone.
+/// The facts that follow from a PVC, its Snapshots and its entries in the recycle bin alone.
 #[must_use]
-pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Facts {
+pub fn facts<'a>(
+    pvc: Option<&PvcState>,
+    snapshots: &[Arc<SnapshotView>],
+    binned: impl IntoIterator<Item = &'a DeletedSnapshot>,
+    now: Timestamp,
+) -> Facts {
     // A backup from another namespace can be restored here, but says nothing about a PVC that has the same name.
     let relevant = snapshots
         .iter()
-        .filter(|view| view.is_usable() && (pvc.is_none() || view.is_of_own_namespace()));
-    let mut backups: Vec<_> = relevant
-        .filter_map(|view| Some((history::backup(view, now)?, view)))
-        .collect();
-    let accepts = pvc.is_some_and(|pvc| pvc.accepts_inconsistency);
-    for (backup, _) in &mut backups {
-        backup.flaw.take_if(|flaw| !flaw.counts(accepts));
-    }
+        .filter(|view| pvc.is_none() || view.is_of_own_namespace());
+    let (mut backups, mut others): (Vec<_>, Vec<_>) = relevant
+        .filter_map(|view| Some((history::backup(view, pvc, now)?, view)))
+        .partition(|(backup, _)| backup.standing.is_available_as(Grade::Partial));
     backups.sort_by_key(|(backup, _)| backup.started_at);
+    // A backup that a user deleted is not the last good one. It can still show that the PVC or its data is missing.
+    let last_kept = backups
+        .iter()
+        .rposition(|(backup, _)| backup.standing.place != Place::Deleted);
+    if last_kept.is_some() || pvc.is_some() {
+        others.extend(backups.split_off(last_kept.map_or(0, |index| index + 1)));
+    }
     // The newest local backup, or else the newest foreign one.
     let newest_local = backups.iter().rfind(|(backup, _)| backup.is_local());
     let newest = newest_local.or(backups.last());
@@ -142,8 +151,26 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
         .and_then(|pvc| pvc.unfinished_restore.clone())
         .filter(|restore| intact_at.is_none_or(|intact_at| intact_at <= restore.time));
 
+    // Retention prunes no backup that a loss needs. A status names a deleted backup by its Snapshot.
+    let listed = others.into_iter().filter(|(backup, view)| {
+        matches!(backup.standing.place, Place::Terminating | Place::Deleted)
+            && view.annotation(names::PRUNED_BY).is_none()
+    });
+    let binned = binned
+        .into_iter()
+        .filter(|entry| !entry.was_pruned())
+        .map(|entry| Backup {
+            name: entry.spec.snapshot.name.clone(),
+            ..history::deleted_backup(entry, pvc, now)
+        });
+    // A backup that enters or leaves the bin has two objects for a moment.
+    let mut ids: BTreeSet<_> = backups.iter().map(|(backup, _)| backup.id.clone()).collect();
+    let mut deleted: Vec<_> = binned.chain(listed.map(|(backup, _)| backup)).collect();
+    deleted.retain(|backup| backup.standing.is_in_history() && ids.insert(backup.id.clone()));
+
     Facts {
         volume: pvc.map(|pvc| pvc.volume.clone()),
+        deleted,
         accepted_before: acceptance(pvc, snapshots, now),
         // A Snapshot is discovered when its policy is gone, so this needs no stored time, which a tenant could not read.
         missing_since: newest
@@ -158,7 +185,7 @@ pub fn facts(pvc: Option<&PvcState>, snapshots: &[Arc<SnapshotView>], now: Times
             ..Evidence::since(record.time)
         }),
         changed_database: newest
-            .filter(|(backup, _)| backup.flaw == Some(Flaw::Inconsistent))
+            .filter(|(backup, _)| backup.standing.flaw == Some(Flaw::Inconsistent))
             .map(|(backup, view)| Evidence {
                 file: view.changed_database().cloned(),
                 ..Evidence::since(backup.started_at)
@@ -190,7 +217,10 @@ pub fn newest_and_accepting(snapshots: impl Iterator<Item = Arc<SnapshotView>>) 
             continue;
         }
 
-        let origin = view.is_usable().then(|| view.backup_origin());
+        let origin = view
+            .standing(None)
+            .is_available_as(Grade::Partial)
+            .then(|| view.backup_origin());
         let group = (view.recorded_repository(), origin, view.is_of_own_namespace());
         let entry = newest.entry(group).or_insert_with(|| Arc::clone(&view));
         if view.started_at() >= entry.started_at() {
@@ -228,7 +258,12 @@ pub fn acceptance(
 pub fn accept_if_retired(facts: &mut Facts, pvc: Option<&PvcState>) -> bool {
     let is_retired = pvc.is_some_and(|pvc| pvc.needs_no_backups);
     if is_retired {
-        let all = facts.backups.last().map(|newest| covering(newest.started_at));
+        let all = facts
+            .backups
+            .iter()
+            .chain(&facts.deleted)
+            .map(|backup| covering(backup.started_at))
+            .max();
         facts.accepted_before = facts.accepted_before.max(all);
     }
     is_retired

@@ -1,6 +1,6 @@
 //! Converts PVCs and Snapshots to the inputs of [`holdfast_core::history`] (`docs/design/history.md`).
 //!
-//! This module defines, for the operator and the plugin, which Snapshots are usable and whose they are.
+//! This module defines, for the operator and the plugin, whose a Snapshot is.
 
 mod live;
 
@@ -8,11 +8,10 @@ pub use live::{LiveObjects, has_identity, pvc_of_deleted, resolved};
 
 use crate::health::{self, PvcState};
 use crate::keys::ObjectKey;
-use crate::retention;
 use crate::views::SnapshotView;
-use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{DeletedSnapshot, SnapshotPolicy, conditions, names};
-use holdfast_core::history::{Backup, Flaw, History, Origin, Provenance, Sizes, is_future, is_uid};
+use crate::{retention, standing};
+use holdfast_api::{DeletedSnapshot, SnapshotPolicy, names};
+use holdfast_core::history::{Backup, History, Origin, Provenance, Sizes, is_uid};
 use holdfast_core::retention::ended;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -25,13 +24,14 @@ use std::sync::Arc;
 pub fn of_pvc<'a>(
     pvc: Option<&PersistentVolumeClaim>,
     snapshots: &[Arc<SnapshotView>],
+    binned: &[&DeletedSnapshot],
     policies: impl IntoIterator<Item = &'a SnapshotPolicy>,
     now: Timestamp,
 ) -> History {
     let state = pvc
         .filter(|pvc| pvc.metadata.deletion_timestamp.is_none())
         .map(PvcState::of);
-    let mut facts = health::facts(state.as_ref(), snapshots, now);
+    let mut facts = health::facts(state.as_ref(), snapshots, binned.iter().copied(), now);
     facts.sizes = stored_sizes(&facts.backups, snapshots, policies);
     facts.history(now)
 }
@@ -69,14 +69,14 @@ fn sizes_in_policy<'a>(
     ))
 }
 
-/// Converts a Snapshot, whether or not it [is usable](SnapshotView::is_usable). `None` if it has stored no backup.
+/// Converts a Snapshot of any standing. `None` if it has stored no backup.
 #[must_use]
-pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
+pub fn backup(view: &SnapshotView, pvc: Option<&PvcState>, now: Timestamp) -> Option<Backup> {
     let stats = view.status.as_ref()?.stats.as_ref();
     let series = view
         .source()
         .map(|source| series_of(&source.username, &source.path));
-    let corrected = view.corrected_time(now);
+    let corrected = view.corrected_time();
 
     Some(Backup {
         name: view.name_any(),
@@ -89,42 +89,36 @@ pub fn backup(view: &SnapshotView, now: Timestamp) -> Option<Backup> {
         origin: view.backup_origin(),
         provenance: view.provenance(),
         is_loss_expected: view.annotation(names::LOSS_EXPECTED).is_some(),
-        flaw: view.flaw(now),
+        standing: view.standing(pvc),
     })
 }
 
-/// Converts a DeletedSnapshot. `None` if its backup is not [usable](DeletedSnapshot::start_if_usable).
+/// Converts a DeletedSnapshot of any standing.
 ///
 /// The backup counts as taken by this cluster, because only Snapshots of this cluster's policies enter the recycle bin.
 #[must_use]
-pub fn deleted_backup(deleted: &DeletedSnapshot, now: Timestamp) -> Option<Backup> {
+pub fn deleted_backup(deleted: &DeletedSnapshot, pvc: Option<&PvcState>, now: Timestamp) -> Backup {
     let binned = &deleted.spec.snapshot;
-    let stats = binned.stats.as_ref();
-    let started_at = deleted.start_if_usable()?;
-    let seen_at = deleted.ended_at().min(binned.deleted_at);
-    let is_misdated = is_future(started_at, seen_at);
-    let has_changed_database = stats.is_some_and(|stats| stats.changed_database.is_some());
+    let corrected = standing::corrected_time_of_entry(deleted);
 
-    Some(Backup {
+    Backup {
         name: deleted.name_any(),
         id: binned.id.clone(),
         series: series_of(&binned.identity.username, &binned.identity.source_path),
-        started_at: if is_misdated { seen_at } else { started_at },
+        started_at: corrected
+            .or(binned.timing.start_time)
+            .unwrap_or(deleted.ended_at()),
         ended_at: ended::known(deleted.ended_at(), now),
-        data_time: binned.data_time.filter(|_| !is_misdated),
-        bytes: stats.and_then(|stats| stats.size_bytes.try_into().ok()),
+        data_time: binned.data_time.filter(|_| corrected.is_none()),
+        bytes: binned
+            .stats
+            .as_ref()
+            .and_then(|stats| stats.size_bytes.try_into().ok()),
         origin: Origin::ThisCluster,
         provenance: binned.provenance.as_deref().and_then(Provenance::parse),
         is_loss_expected: false,
-        flaw: Flaw::of(is_misdated, has_changed_database, binned.provenance.as_deref()),
-    })
-}
-
-/// Like [`SnapshotView::is_doubtful`], for a backup in the recycle bin.
-#[must_use]
-pub fn is_deleted_doubtful(entry: &DeletedSnapshot, accepts_inconsistency: bool, now: Timestamp) -> bool {
-    let flaw = deleted_backup(entry, now).and_then(|backup| backup.flaw);
-    flaw.is_some_and(|flaw| flaw.counts(accepts_inconsistency))
+        standing: standing::of_entry(deleted, pvc),
+    }
 }
 
 fn series_of(username: &str, path: &str) -> String {
@@ -151,77 +145,6 @@ impl SnapshotView {
             record.size_varies_on = is_uid(uid).then(|| uid.to_owned());
         }
         Some(record)
-    }
-
-    /// The time from which the backup counts, if its date was in the future when Holdfast first saw it.
-    #[must_use]
-    pub fn corrected_time(&self, now: Timestamp) -> Option<Timestamp> {
-        let status = self.status.as_ref()?;
-        let timing = status.timing.as_ref()?;
-        let ready = conditions::get(&status.conditions, conditions::READY).filter(|it| it.status == "True");
-        let recorded = ready.map(|ready| ready.last_transition_time.0);
-        let seen_at = match (&status.discovered, self.creation_timestamp()) {
-            (Some(_), created) => created.map_or(now, |time| time.0),
-            // The operator limits the end to its own clock when it records a result or a deletion.
-            _ => recorded.into_iter().chain(timing.end_time).min().unwrap_or(now),
-        };
-        let requested_at = || self.provenance()?.requested_at;
-        is_future(timing.start_time?, seen_at).then(|| seen_at.min(requested_at().unwrap_or(seen_at)))
-    }
-
-    /// The backup's flaw, regardless of the labels of its PVC. A safety backup has none.
-    #[must_use]
-    pub fn flaw(&self, now: Timestamp) -> Option<Flaw> {
-        let status = self.status.as_ref().filter(|_| !self.is_safety_backup())?;
-        let (misdated, changed) = (self.corrected_time(now), self.changed_database());
-        Flaw::of(
-            misdated.is_some(),
-            changed.is_some(),
-            status.provenance.as_deref(),
-        )
-    }
-
-    pub(crate) fn changed_database(&self) -> Option<&String> {
-        self.status.as_ref()?.stats.as_ref()?.changed_database.as_ref()
-    }
-
-    /// Whether the backup is not good. `accepts_inconsistency` is that of its [`PvcState`].
-    #[must_use]
-    pub fn is_doubtful(&self, accepts_inconsistency: bool, now: Timestamp) -> bool {
-        self.flaw(now)
-            .is_some_and(|flaw| flaw.counts(accepts_inconsistency))
-    }
-
-    /// Whether a pod restarted between the backup's hooks.
-    #[must_use]
-    pub fn is_inconsistent(&self) -> bool {
-        self.restarted_pod().is_some() || self.discovered().is_some_and(|recorded| recorded.inconsistent)
-    }
-
-    /// Whether the backup has succeeded, and is neither missing nor possibly inconsistent.
-    fn is_intact(&self) -> bool {
-        self.snapshot_id().is_some()
-            && !matches!(self.phase(), Some(SnapshotPhase::Failed | SnapshotPhase::Unknown))
-            && !self.is_vanished()
-            && !self.is_inconsistent()
-    }
-
-    /// Whether the Snapshot has data that is neither missing, unreachable, possibly inconsistent nor being deleted.
-    #[must_use]
-    pub fn is_restore_point(&self) -> bool {
-        self.is_intact() && self.metadata.deletion_timestamp.is_none() && !self.is_unreachable()
-    }
-
-    /// Whether the backup is usable, or would be if it were neither unreachable nor being deleted.
-    #[must_use]
-    pub fn is_regular(&self) -> bool {
-        self.is_intact() && !self.is_safety_backup()
-    }
-
-    /// Whether the backup may be chosen without being named.
-    #[must_use]
-    pub fn is_usable(&self) -> bool {
-        self.is_regular() && self.is_restore_point()
     }
 
     /// Who took the backup, according to the Snapshot alone. [`LiveObjects::origin`] adds what policies and repositories say.

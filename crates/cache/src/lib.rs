@@ -16,6 +16,7 @@ pub mod moves;
 pub mod recycle_bin;
 pub mod retention;
 mod selection;
+pub mod standing;
 mod state;
 pub mod stopped;
 mod store;

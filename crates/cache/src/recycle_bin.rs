@@ -2,6 +2,7 @@
 //!
 //! Many entries are compressed like Snapshots, and decoded after releasing the cache lock.
 
+use crate::history::pvc_of_deleted;
 use crate::keys::ObjectKey;
 use crate::state::{link, unlink};
 use crate::store::{COMPRESS_FROM, Stored};
@@ -47,11 +48,23 @@ pub fn policy_key(entry: &DeletedSnapshot) -> Option<ObjectKey> {
     Some(ObjectKey::new(&snapshot.namespace, snapshot.policy.as_ref()?))
 }
 
+/// The PVC of a backup that a user has deleted. Only such a backup counts for the PVC's losses.
+pub(crate) fn deleted_from(entry: &DeletedSnapshot) -> Option<ObjectKey> {
+    let name = pvc_of_deleted(entry).filter(|_| !entry.was_pruned())?;
+    Some(ObjectKey::new(&entry.spec.snapshot.namespace, name))
+}
+
 #[derive(Default)]
 struct SourceEntries {
     /// Changes whenever an entry or a Snapshot of the source does.
     version: u64,
     keys: BTreeSet<Arc<ObjectKey>>,
+}
+
+/// Whether the end of this entry leaves its backup in the repository, without an object.
+pub(crate) fn keeps_data(entry: &DeletedSnapshot) -> bool {
+    let deletion = entry.status.as_ref().and_then(|status| status.deletion.as_ref());
+    !entry.is_undelete_requested() && deletion.is_none_or(|deletion| deletion.job.is_none())
 }
 
 /// All cached entries.
@@ -60,6 +73,7 @@ pub(crate) struct Index {
     entries: BTreeMap<Arc<ObjectKey>, Stored<DeletedSnapshot>>,
     by_unique_id: HashMap<RepositoryId, BTreeMap<Arc<SourceKey>, SourceEntries>>,
     by_policy: HashMap<Option<ObjectKey>, BTreeSet<Arc<ObjectKey>>>,
+    by_pvc: HashMap<ObjectKey, BTreeSet<Arc<ObjectKey>>>,
     /// See [`Cache::take_lost_bin_entries`].
     lost: BTreeMap<ObjectKey, Arc<DeletedSnapshot>>,
     version: u64,
@@ -74,6 +88,9 @@ impl Index {
         source.or_default().keys.insert(Arc::clone(&key));
         self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
         link(&mut self.by_policy, policy_key(&entry), Arc::clone(&key));
+        if let Some(pvc) = deleted_from(&entry) {
+            link(&mut self.by_pvc, pvc, Arc::clone(&key));
+        }
         // An update removes the entry first.
         self.lost.remove(&*key);
 
@@ -89,8 +106,10 @@ impl Index {
         let (shared_key, stored) = self.entries.remove_entry(key)?;
         let entry = stored.view();
         unlink(&mut self.by_policy, &policy_key(&entry), &shared_key);
-        let deletion = entry.status.as_ref().and_then(|status| status.deletion.as_ref());
-        if !entry.is_undelete_requested() && deletion.is_none_or(|deletion| deletion.job.is_none()) {
+        if let Some(pvc) = deleted_from(&entry) {
+            unlink(&mut self.by_pvc, &pvc, &shared_key);
+        }
+        if keeps_data(&entry) {
             self.lost.insert(key.clone(), Arc::clone(&entry));
         }
 
@@ -136,10 +155,10 @@ impl Index {
         self.touch(unique_id, &SourceKey { namespace, source })
     }
 
-    /// Marks the sources with entries in a namespace as changed, and returns the unique IDs of their repositories.
-    pub(crate) fn touch_namespace(&mut self, namespace: &str) -> BTreeSet<RepositoryId> {
+    /// Marks the sources of `entries` as changed, and returns the unique IDs of their repositories.
+    pub(crate) fn touch_all(&mut self, entries: Vec<Stored<DeletedSnapshot>>) -> BTreeSet<RepositoryId> {
         let mut unique_ids = BTreeSet::new();
-        for stored in self.with_prefix(namespace, "") {
+        for stored in entries {
             let entry = stored.view();
             self.touch(&entry.spec.snapshot.unique_id, &SourceKey::of(&entry));
             unique_ids.insert(entry.spec.snapshot.unique_id.clone());
@@ -164,7 +183,7 @@ impl Index {
     }
 
     /// The entries in a namespace whose name starts with `prefix`.
-    fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<Stored<DeletedSnapshot>> {
+    pub(crate) fn with_prefix(&self, namespace: &str, prefix: &str) -> Vec<Stored<DeletedSnapshot>> {
         let from = self
             .entries
             .range::<ObjectKey, _>(ObjectKey::new(namespace, prefix)..);
@@ -188,6 +207,11 @@ impl Index {
 
     fn of_policy(&self, policy: &ObjectKey) -> Vec<Stored<DeletedSnapshot>> {
         let keys = self.by_policy.get(&Some(policy.clone())).into_iter().flatten();
+        keys.filter_map(|key| self.entries.get(key).cloned()).collect()
+    }
+
+    pub(crate) fn deleted_from(&self, pvc: &ObjectKey) -> Vec<Stored<DeletedSnapshot>> {
+        let keys = self.by_pvc.get(pvc).into_iter().flatten();
         keys.filter_map(|key| self.entries.get(key).cloned()).collect()
     }
 
@@ -215,6 +239,13 @@ impl Cache {
     #[must_use]
     pub fn bin_entries_of_policy(&self, policy: &ObjectKey) -> Vec<Arc<DeletedSnapshot>> {
         let stored = self.read().bin.of_policy(policy);
+        decode(&stored)
+    }
+
+    /// The bin entries of a PVC's backups that retention did not prune.
+    #[must_use]
+    pub fn bin_entries_deleted_from(&self, pvc: &ObjectKey) -> Vec<Arc<DeletedSnapshot>> {
+        let stored = self.read().bin.deleted_from(pvc);
         decode(&stored)
     }
 

@@ -14,6 +14,7 @@ use holdfast_api::policy::Retention;
 use holdfast_api::shared::{Origin, timetable};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{DeletedSnapshot, SnapshotSchedule, conditions, names};
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::{Keep, ended};
 use holdfast_protocol::ids::RepositoryId;
@@ -63,7 +64,7 @@ pub fn counts(view: &SnapshotView) -> bool {
         && view.metadata.deletion_timestamp.is_none()
         && view.phase() == Some(SnapshotPhase::Succeeded)
         && view.snapshot_id().is_some()
-        && !view.is_vanished()
+        && view.place() != Place::Vanished
 }
 
 /// Whether the Snapshot's origin makes it subject to its policy's retention.
@@ -121,7 +122,7 @@ pub fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
         .filter(|ready| ready.status == "True" && ready.reason == Reason::SnapshotCreated)
         .map_or(now, |ready| ready.last_transition_time.0.min(now));
     let ended_at = ended::known(status.timing.as_ref()?.end_time?, recorded);
-    Some(view.corrected_time(now).unwrap_or(ended_at))
+    Some(view.corrected_time().unwrap_or(ended_at))
 }
 
 /// Until when a rollback's safety backup is kept: for a week from its end.

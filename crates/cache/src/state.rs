@@ -128,6 +128,8 @@ pub struct PvcView {
 pub struct NamespaceView {
     /// The namespace has a deletion timestamp.
     pub terminating: bool,
+    /// The deletion timestamp.
+    pub deleted_at: Option<Timestamp>,
     pub labels: BTreeMap<String, String>,
     /// The namespace has the annotation that allows root movers.
     pub allows_root: bool,
@@ -139,6 +141,7 @@ impl NamespaceView {
     pub fn of(metadata: &ObjectMeta) -> Self {
         Self {
             terminating: metadata.deletion_timestamp.is_some(),
+            deleted_at: metadata.deletion_timestamp.as_ref().map(|time| time.0),
             labels: metadata.labels.clone().unwrap_or_default(),
             allows_root: metadata
                 .annotations
@@ -481,6 +484,7 @@ impl State {
                 // An entry that a foreign finalizer keeps has left the bin.
                 if new.metadata.deletion_timestamp.is_none() {
                     dirty.insert(deletion_queue(&new.spec.snapshot.unique_id));
+                    self.entry_health_changed(&new, dirty);
                     self.bin.insert(Arc::new(*new));
                 }
             }
@@ -503,7 +507,8 @@ impl State {
                 if before.as_ref() != Some(&view) {
                     self.namespace_changed(&name, dirty);
                     self.access_changed(&name, dirty);
-                    dirty.extend(self.bin.touch_namespace(&name).iter().map(deletion_queue));
+                    let entries = self.bin.with_prefix(&name, "");
+                    dirty.extend(self.bin.touch_all(entries).iter().map(deletion_queue));
                 }
             }
         }
@@ -547,6 +552,7 @@ impl State {
             AnyKey::DeletedSnapshot(key) => {
                 if let Some(old) = self.bin.remove(key) {
                     self.bin_entry_removed(&old, dirty);
+                    self.entry_health_changed(&old, dirty);
                     dirty.insert(deletion_queue(&old.spec.snapshot.unique_id));
                 }
             }

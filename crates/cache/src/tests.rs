@@ -384,6 +384,7 @@ fn namespace_label_change_requeues_the_policies_of_that_namespace() {
         let view = NamespaceView {
             allows_root: false,
             terminating: false,
+            deleted_at: None,
             labels: BTreeMap::from([("backup".to_owned(), backup.to_owned())]),
         };
         let observed = Observed::Namespace(namespace.to_owned(), view);

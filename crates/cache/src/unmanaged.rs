@@ -10,6 +10,7 @@ use crate::views::SnapshotView;
 use holdfast_api::names;
 use holdfast_api::snapshot::UnmanagedCause;
 use holdfast_core::command::{Command, quote};
+use holdfast_core::history::Grade;
 use holdfast_core::units;
 use kube::ResourceExt as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,7 +116,9 @@ pub fn groups(
                 let key = (cause, subject(view, cause), repository);
                 members.entry(key).or_default().push(Arc::clone(view));
             }
-            None if view.policy().is_some() && view.is_usable() => managed.push(view),
+            None if view.policy().is_some() && view.standing(None).is_available_as(Grade::Partial) => {
+                managed.push(view)
+            }
             None => {}
         }
     }
@@ -316,7 +319,9 @@ impl Group {
     }
 
     fn names(&self, wanted: impl Fn(&SnapshotView) -> bool) -> Vec<String> {
-        let backups = self.backups.iter().filter(|view| wanted(view));
+        // A misdated backup may have the newest data, whatever the others of its group have.
+        let dated = self.backups.iter().filter(|view| view.corrected_time().is_none());
+        let backups = dated.filter(|view| wanted(view));
         backups.map(|view| view.name_any()).collect()
     }
 

@@ -8,7 +8,7 @@ use holdfast_api::mover::{MoverCache, MoverDefaults};
 use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
 use holdfast_api::repository::{
     AllowedNamespaces, ClusterRepository, ClusterRepositorySpec, DeletionProtectionStatus, Engine, Execution,
-    ExecutionMode, Mode, ProjectionGrant, Repository, RepositorySpec, RepositoryStatus,
+    ExecutionMode, ProjectionGrant, Repository, RepositorySpec, RepositoryStatus,
 };
 use holdfast_api::schedule::ScheduleDeletion;
 use holdfast_api::shared::{
@@ -16,7 +16,7 @@ use holdfast_api::shared::{
 };
 use holdfast_api::snapshot::{
     DeletionStatus, Interrupted, JobStatus, PinStatus, RecordedSnapshot, Resolved, RunFailure, Snapshot,
-    SnapshotPhase, Stats, Timing, UnmanagedCause,
+    SnapshotPhase, SnapshotStatus, Stats, Timing, UnmanagedCause,
 };
 use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, names};
@@ -128,6 +128,8 @@ pub struct DiscoveredView {
     pub other_cluster: Option<String>,
     pub cluster_replaced: bool,
     pub inconsistent: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub deleted: bool,
     pub scheduled: bool,
     pub retained: bool,
     pub declined_by: Option<String>,
@@ -173,6 +175,67 @@ impl From<&SnapshotSchedule> for ScheduleView {
             spec: ScheduleSpecView {
                 deletion: schedule.spec.deletion.clone(),
             },
+        }
+    }
+}
+
+impl From<&Snapshot> for SnapshotView {
+    fn from(snapshot: &Snapshot) -> Self {
+        let Snapshot {
+            metadata,
+            spec,
+            status,
+        } = snapshot.clone();
+        Self {
+            metadata,
+            spec: SnapshotSpecView {
+                policy_ref: spec.policy_ref,
+                deletion_policy: spec.deletion_policy,
+                on_schedule_delete: spec.on_schedule_delete,
+                pin: spec.pin,
+                pvc: spec.pvc,
+                repository: spec.repository.map(Box::new),
+            },
+            status: status.map(SnapshotStatusView::from),
+        }
+    }
+}
+
+impl From<SnapshotStatus> for SnapshotStatusView {
+    fn from(status: SnapshotStatus) -> Self {
+        let discovered = status.discovered.map(|found| DiscoveredView {
+            other_cluster: found.other_cluster,
+            cluster_replaced: found.cluster_replaced,
+            inconsistent: found.inconsistent,
+            deleted: found.deleted,
+            scheduled: found.scheduled,
+            retained: found.retained,
+            declined_by: found.declined_by,
+            pin_saved: found.pin_saved,
+            sizes: found.sizes,
+        });
+        Self {
+            phase: status.phase,
+            origin: status.origin,
+            snapshot: status.snapshot,
+            source: status.source,
+            discovered: discovered.map(Box::new),
+            unmanaged: status.unmanaged,
+            provenance: status.provenance,
+            data_time: status.data_time,
+            timing: status.timing,
+            stats: status.stats,
+            progress: status.progress.map(Box::new),
+            failure: status.failure,
+            job: status.job,
+            interrupted: status.interrupted.map(Box::new),
+            resolved: status.resolved,
+            staged: status.staged,
+            hooks: status.hooks.map(Box::new),
+            pinned: status.pinned,
+            pin: status.pin,
+            deletion: status.deletion,
+            conditions: status.conditions,
         }
     }
 }
@@ -464,26 +527,6 @@ impl SnapshotView {
     pub fn deletes_data(&self) -> bool {
         !matches!(self.effective_policy(), Policy::Retain | Policy::Orphan)
     }
-
-    /// Whether the backup skipped unreadable files.
-    #[must_use]
-    pub fn is_partial(&self) -> bool {
-        conditions::get(self.conditions(), conditions::SECURITY_CONTEXT_COMPATIBLE)
-            .is_some_and(|c| c.status == "False")
-    }
-
-    /// Whether the snapshot was found to be missing from the repository
-    /// (`docs/design/retention.md#vanished-snapshots`).
-    #[must_use]
-    pub fn is_vanished(&self) -> bool {
-        conditions::is_true(self.conditions(), conditions::VANISHED)
-    }
-
-    /// Whether no repository object can read the backup (`docs/design/history.md#storage`).
-    #[must_use]
-    pub fn is_unreachable(&self) -> bool {
-        conditions::is_true(self.conditions(), conditions::UNREACHABLE)
-    }
 }
 
 /// A Repository or ClusterRepository.
@@ -652,10 +695,10 @@ impl RepositoryView {
         self.spec.mover_defaults.clone().unwrap_or_default()
     }
 
-    /// Whether `spec.mode` or `spec.backend.s3.pointInTime` forbids writes through this object.
+    /// See [`RepositorySpec::is_read_only`].
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        self.spec.mode == Mode::ReadOnly || self.storage().point_in_time().is_some()
+        self.spec.is_read_only()
     }
 
     /// Whether the storage answered, but had no repository or a different one. An outage does not count.

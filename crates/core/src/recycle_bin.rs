@@ -5,6 +5,7 @@
 //! expiry may advance. Days are UTC days by snapshot end time, as in retention.
 
 use crate::deletion::RecordedAcknowledgement;
+use crate::history::Backup;
 use crate::purge::batch::after;
 use crate::retention::shrink::shrank;
 use jiff::{SignedDuration, Timestamp};
@@ -43,48 +44,39 @@ pub enum Class {
 pub enum Hold {
     /// Too many days would lose their last snapshot. Lasts until the entry is approved or undeleted.
     Threshold,
-    /// The source would have no snapshot left. Also ends with the next backup, unless the source shrank or was
-    /// re-created.
+    /// Nothing replaces the snapshot: it is the best of its source, or the last before an open loss. Also ends once that
+    /// is no longer so.
     LastSnapshot,
     /// A newer release set the hold. Lasts until the entry is approved or undeleted.
     Unknown,
 }
 
-/// A snapshot in the repository.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backup {
-    /// When the backup ended.
-    pub ended_at: Timestamp,
-    /// The backup skipped unreadable files.
-    pub partial: bool,
-    /// Logical size, if known.
-    pub bytes: Option<u64>,
-    /// When its [lineage](crate::history::Lineage) began, if known. The lineages of one source differ in this time.
-    pub lineage_began_at: Option<Timestamp>,
+/// What the losses of a PVC mean for one of its deleted backups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Need {
+    /// It is the last backup before an open loss.
+    Lost,
+    /// A user has done without its data, so a backup that lacks the data can replace it.
+    GivenUp,
+    #[default]
+    Unknown,
 }
 
 impl Backup {
-    /// Whether this snapshot makes `held` dispensable as the last one of its source.
-    fn replaces(self, held: Self) -> bool {
-        let is_smaller = held
+    /// Whether the source shrank or was re-created between the `earlier` backup and this one.
+    fn lacks_data_of(&self, earlier: &Self) -> bool {
+        let is_smaller = earlier
             .bytes
             .zip(self.bytes)
             .is_some_and(|(old, new)| shrank(old, new));
-        let is_recreated = held
-            .lineage_began_at
-            .zip(self.lineage_began_at)
-            .is_some_and(|(old, new)| old != new);
-
-        let lost_data = (is_smaller || is_recreated) && self.ended_at > held.ended_at;
-        (!self.partial || held.partial) && !lost_data
+        let is_recreated = earlier
+            .lineage()
+            .zip(self.lineage())
+            .is_some_and(|(old, new)| old.began_at != new.began_at);
+        (is_smaller || is_recreated) && self.ended_at > earlier.ended_at
     }
 
-    /// Orders complete snapshots after partial ones, and then by time.
-    fn rank(self) -> (bool, Timestamp) {
-        (!self.partial, self.ended_at)
-    }
-
-    fn day(self) -> i64 {
+    fn day(&self) -> i64 {
         day_of(self.ended_at)
     }
 }
@@ -100,9 +92,10 @@ fn period_in_days(times: &[Timestamp]) -> usize {
 }
 
 /// A snapshot in the bin.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub backup: Backup,
+    pub need: Need,
     /// Why it was deleted.
     pub class: Class,
     /// When it entered the bin.
@@ -228,12 +221,14 @@ impl Loss {
 /// The only backup of a source does not expire without approval:
 ///
 /// ```
-/// use holdfast_core::recycle_bin::{Backup, Class, DEFAULT_WINDOW, Entry, Hold, Rules, Threshold, assess, expiry};
+/// use holdfast_core::history::Backup;
+/// use holdfast_core::recycle_bin::{Class, DEFAULT_WINDOW, Entry, Hold, Need, Rules, Threshold, assess, expiry};
 ///
 /// let now = "2026-01-01T00:00:00Z".parse()?;
 /// let rules = Rules { threshold: 10, window: DEFAULT_WINDOW };
 /// let mut entries = [Entry {
-///     backup: Backup { ended_at: now, partial: false, bytes: None, lineage_began_at: None },
+///     backup: Backup { ended_at: now, ..Backup::default() },
+///     need: Need::Unknown,
 ///     class: Class::Unusual,
 ///     deleted_at: now,
 ///     expires_at: expiry(Class::Unusual, now, rules.window),
@@ -253,13 +248,12 @@ pub fn assess(
     threshold: Threshold,
     is_backed_up: impl FnOnce() -> bool,
 ) -> Loss {
-    let remaining: BTreeSet<i64> = kept.iter().map(|backup| backup.day()).collect();
+    let remaining: BTreeSet<i64> = kept.iter().map(Backup::day).collect();
     mark_floods(entries, &remaining, rules);
     let unusual = lost_days(entries, Class::Unusual, &remaining);
     let flooded = lost_days(entries, Class::Flood, &remaining);
 
-    let mut last = unreplaced_holds(entries, kept);
-    last.extend(last_snapshots(entries, kept));
+    let last = unreplaced(entries, kept);
     // A policy is needed only for the hold to begin. Otherwise, deleting the policy would replace the approval.
     let was_held = entries.iter().any(|entry| entry.hold == Some(Hold::LastSnapshot));
     let holds_last = !last.is_empty() && (was_held || is_backed_up());
@@ -285,7 +279,7 @@ pub fn assess(
         } else if exceeded || latched {
             Some(Hold::Threshold)
         } else {
-            (holds_last && last.contains(&index)).then_some(Hold::LastSnapshot)
+            (entry.need == Need::Lost || (holds_last && last.contains(&index))).then_some(Hold::LastSnapshot)
         };
     }
 
@@ -306,41 +300,32 @@ fn lost_days(entries: &[Entry], class: Class, remaining: &BTreeSet<i64>) -> BTre
         .collect()
 }
 
-/// If no kept snapshot can replace the newest entry: its index, and that of the newest entry from before the source
-/// shrank or was re-created. A partial snapshot replaces no complete one.
-fn last_snapshots(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
-    let all = entries.iter().map(|entry| entry.backup).enumerate();
-    let Some((index, newest)) = all.clone().max_by_key(|(_, backup)| backup.rank()) else {
-        return Vec::new();
-    };
-    if kept.iter().any(|other| !other.partial || newest.partial) {
-        return Vec::new();
+/// The indexes of the entries that neither a kept snapshot nor a better entry replaces.
+fn unreplaced(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
+    let mut best_first: Vec<_> = entries.iter().enumerate().collect();
+    best_first.sort_by_key(|(_, Entry { backup, .. })| {
+        std::cmp::Reverse((
+            backup.standing.grade,
+            backup.standing.flaw.is_none(),
+            backup.ended_at,
+        ))
+    });
+
+    let mut found: Vec<usize> = Vec::new();
+    for (index, entry) in best_first {
+        let is_as_good = |other: &Backup| other.standing.replaces(entry.backup.standing);
+        // Otherwise sizes do not matter, because a volume that shrinks slowly has lost nothing.
+        let was_last = entry.hold == Some(Hold::LastSnapshot) || !kept.iter().any(is_as_good);
+        let guards_data = was_last && entry.need != Need::GivenUp;
+
+        let mut others = kept
+            .iter()
+            .chain(found.iter().map(|index| &entries[*index].backup));
+        if !others.any(|other| is_as_good(other) && !(guards_data && other.lacks_data_of(&entry.backup))) {
+            found.push(index);
+        }
     }
-
-    let unreplaced = all.filter(|(_, backup)| !newest.replaces(*backup));
-    let last_good = unreplaced
-        .max_by_key(|(_, backup)| backup.rank())
-        .map(|(index, _)| index);
-    last_good.into_iter().chain([index]).collect()
-}
-
-/// The indexes of the entries that are held as a last snapshot, and that no kept snapshot or better entry replaces.
-fn unreplaced_holds(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
-    entries
-        .iter()
-        .enumerate()
-        .filter(|(_, entry)| entry.hold == Some(Hold::LastSnapshot))
-        .filter(|(_, entry)| !is_replaced(entry.backup, entries, kept))
-        .map(|(index, _)| index)
-        .collect()
-}
-
-fn is_replaced(held: Backup, entries: &[Entry], kept: &[Backup]) -> bool {
-    let better = entries
-        .iter()
-        .map(|entry| &entry.backup)
-        .filter(|other| other.rank() > held.rank());
-    kept.iter().chain(better).any(|other| other.replaces(held))
+    found
 }
 
 /// Marks as a flood the prunes of any 24 hours in which the source lost much of its history. Routine prunes

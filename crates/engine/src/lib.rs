@@ -515,8 +515,16 @@ pub trait Repository: Send {
         Ok(())
     }
 
-    /// Locks all data for the configured retention period from now, and returns the end of that period. `None` if
-    /// no object locks are configured.
+    /// The object lock mode and period in seconds that a repository in S3 stores. `None` if it locks nothing.
+    ///
+    /// # Errors
+    /// If the repository cannot be read.
+    fn stored_locks(&self) -> Result<Option<(String, u64)>, EngineError> {
+        Ok(None)
+    }
+
+    /// Locks all data for the configured retention period from now, or else for that of [`Self::stored_locks`], and
+    /// returns the end of that period. `None` if there is neither.
     ///
     /// # Errors
     /// If the storage fails or rejects a lock, or the timeout passes. Some locks may have been extended.

@@ -44,7 +44,12 @@ pub(crate) fn run(
     let applied = log_error(repository.apply_parameters());
     // Existing locks must not lapse because a parameter was rejected.
     let extended = log_error(extend_locks(repository, spec));
-    let configured = applied.and(extended);
+    let stored = match origin {
+        Origin::Created => Ok(None),
+        Origin::Existing => log_error(repository.stored_locks()),
+    };
+    let blob_retention = stored.as_ref().ok().cloned().flatten();
+    let configured = applied.and(stored).and(extended);
 
     let State {
         listing,
@@ -66,6 +71,7 @@ pub(crate) fn run(
         fingerprint: fingerprint
             .filter(|before| configured.is_ok() && repository.fingerprint().as_ref() == Some(before)),
         parameters_refused: configured.as_ref().err().map(|error| refusal(error, spec)),
+        blob_retention,
         protected_until: configured.unwrap_or_default(),
     })
 }

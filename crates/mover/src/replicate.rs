@@ -16,6 +16,9 @@ use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+/// How soon after one attempt of a backup the last one is taken to start.
+const MAX_PAUSE_SECONDS: i64 = 600;
+
 pub(crate) fn run(source: &Connection, request: &Replication) -> Result<OperationResult, Failed> {
     let mount = Path::new(&request.mount);
     let at = location::resolve(&request.destination, EngineKind::Kopia, mount, mount)?;
@@ -28,9 +31,8 @@ pub(crate) fn run(source: &Connection, request: &Replication) -> Result<Operatio
     let copy_before = replica.snapshots()?;
     let source_before = source.list()?;
     // kopia records a deletion in new blobs, so copying alone would hide these snapshots in the destination.
-    if let Some(rules) = &request.delete_extra
-        && let Some(copy_before) = &copy_before
-        && let Some(missing) = unexplained_losses(copy_before, &source_before, rules)
+    if let Some(copy_before) = &copy_before
+        && let Some(missing) = unapproved_losses(copy_before, &source_before, request)
     {
         return Ok(OperationResult::Replicated(missing));
     }
@@ -93,32 +95,72 @@ fn identity(snapshot: &SnapshotInfo) -> Identity<'_> {
     }
 }
 
-/// Reports the snapshots that only the copy has, unless Holdfast deleted them or a user approved their loss.
-fn unexplained_losses(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<Replicated> {
+/// Reports the snapshots that only the copy has, if their loss needs an approval that it does not have.
+fn unapproved_losses(copy: &Listing, source: &Listing, request: &Replication) -> Option<Replicated> {
     let present: BTreeSet<_> = source.snapshots.iter().map(identity).collect();
+    let mut lost: Vec<_> = copy.snapshots.iter().collect();
+    lost.retain(|snapshot| !present.contains(&identity(snapshot)));
+
+    if let Some(DeleteExtra { deleted, .. }) = &request.delete_extra {
+        lost.retain(|snapshot| {
+            let keys = [
+                snapshot_key(&snapshot.source, snapshot.start),
+                digest(&snapshot.id),
+            ];
+            !keys.iter().any(|key| deleted.contains(key)) && !is_replaced(snapshot, copy, source, deleted)
+        });
+    } else {
+        // New backups count, because retention can replace all between two runs. But they must not end a stop.
+        let remaining = if request.stopped {
+            copy.snapshots.len() - lost.len()
+        } else {
+            source.snapshots.len()
+        };
+        if remaining * 2 >= copy.snapshots.len() {
+            return None;
+        }
+    }
 
     let mut ids = Vec::new();
-    for snapshot in &copy.snapshots {
-        let keys = [
-            snapshot_key(&snapshot.source, snapshot.start),
-            digest(&snapshot.id),
-        ];
-        if !present.contains(&identity(snapshot)) && !keys.iter().any(|key| rules.deleted.contains(key)) {
-            log(&format!(
-                "backup {} of {} is missing from the source",
-                snapshot.id, snapshot.source
-            ));
-            ids.push(snapshot.id.clone());
-        }
+    for SnapshotInfo { id, source, .. } in lost {
+        log(&format!("backup {id} of {source} is missing from the source"));
+        ids.push(id.clone());
     }
 
     let first = ids.first()?.clone();
     let token = digest(&ids.join(","));
-    (rules.approved.as_ref() != Some(&token)).then_some(Replicated::Missing {
+    (request.approved.as_ref() != Some(&token)).then_some(Replicated::Missing {
         count: ids.len() as u64,
         first,
         token,
     })
+}
+
+/// Whether the copy got `attempt` while its backup was running, and the mover then kept another attempt.
+///
+/// Any client can forge tags, so this explains only the loss of the copy's newest backup of a volume.
+fn is_replaced(attempt: &SnapshotInfo, copy: &Listing, source: &Listing, deleted: &BTreeSet<String>) -> bool {
+    let (Some(uid), Some(end)) = (&attempt.snapshot_uid, attempt.end) else {
+        return false;
+    };
+    let is_attempt =
+        |other: &SnapshotInfo| other.source == attempt.source && other.snapshot_uid.as_ref() == Some(uid);
+    // A backup that is dated in the future was not taken later.
+    let later = end..Timestamp::now();
+    let is_later = |other: &SnapshotInfo| other.source == attempt.source && later.contains(&other.start);
+    if copy
+        .snapshots
+        .iter()
+        .any(|other| is_later(other) && !is_attempt(other))
+    {
+        return false;
+    }
+
+    // Holdfast may have pruned the attempt that was kept. It is then known only by its start.
+    let mut starts =
+        (0..=MAX_PAUSE_SECONDS).flat_map(|pause| Timestamp::from_second(end.as_second() + pause));
+    source.snapshots.iter().any(is_attempt)
+        || starts.any(|start| deleted.contains(&snapshot_key(&attempt.source, start)))
 }
 
 struct SourceHealth {

@@ -53,7 +53,8 @@ pub fn history(
 
     let mut state = PvcState::of(pvc);
     state.volume.provenance = provenance::of(pvc, volume);
-    let mut facts = facts(Some(&state), &snapshots, now);
+    let binned = ctx.cache.bin_entries_deleted_from(&key);
+    let mut facts = facts(Some(&state), &snapshots, binned.iter().map(|entry| &**entry), now);
     facts.sizes = stored_sizes(&facts.backups, &snapshots, policy);
     facts.history(now)
 }

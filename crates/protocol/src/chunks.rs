@@ -115,14 +115,6 @@ pub struct ListedMetadata {
     pub resolved: Option<Box<crate::restore::ResolvedSnapshot>>,
 }
 
-impl ListedMetadata {
-    /// Whether the backup may be chosen without being named (`docs/design/history.md#losses`).
-    #[must_use]
-    pub fn is_regular(&self) -> bool {
-        !self.safety && !self.inconsistent
-    }
-}
-
 impl From<BackupMetadata> for ListedMetadata {
     /// Drops malformed names, for which the API server would reject the snapshot's object.
     fn from(tag: BackupMetadata) -> Self {

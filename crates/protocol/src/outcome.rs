@@ -144,6 +144,9 @@ pub enum OperationResult {
         /// Time until which this run locked all data. Absent unless an extension was requested and succeeded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         protected_until: Option<Timestamp>,
+        /// The object lock mode and period in seconds that a repository in S3 stores. Absent if it locks nothing.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        blob_retention: Option<(String, u64)>,
         /// Number of active kopia index blobs, if known.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         index_blobs: Option<u64>,
@@ -530,6 +533,7 @@ mod tests {
                 }),
                 parameters_refused: Some("€".repeat(REASON_LIMIT)),
                 protected_until: Some(Timestamp::MAX),
+                blob_retention: Some(("GOVERNANCE".to_owned(), u64::MAX)),
                 index_blobs: Some(u64::MAX),
                 fingerprint: Some("f".repeat(64)),
             },

@@ -32,6 +32,11 @@ pub struct Replication {
     pub must_exist: bool,
     /// Set if the destination follows the source's deletions.
     pub delete_extra: Option<DeleteExtra>,
+    /// An earlier run ended with [`Replicated::Missing`], and none has copied since.
+    #[serde(default)]
+    pub stopped: bool,
+    /// The token of a [`Replicated::Missing`] result that a user approved.
+    pub approved: Option<String>,
 }
 
 /// The deletions that may reach the destination.
@@ -42,8 +47,6 @@ pub struct DeleteExtra {
     pub withheld: bool,
     /// The snapshots that Holdfast deleted, each as its [`snapshot_key`] or the [`digest`] of its ID.
     pub deleted: BTreeSet<String>,
-    /// The token of a [`Replicated::Missing`] result that a user approved.
-    pub approved: Option<String>,
 }
 
 /// The result of a replication run.
@@ -61,7 +64,7 @@ pub enum Replicated {
         /// Snapshots that are damaged in the source. If there are any, no blob was removed.
         damaged: u64,
     },
-    /// The destination was not changed, because the source lost snapshots that Holdfast did not delete.
+    /// The destination was not changed, because the source lost snapshots whose removal needs approval.
     Missing {
         /// Number of such snapshots.
         count: u64,

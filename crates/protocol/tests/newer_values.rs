@@ -81,7 +81,7 @@ fn listing_is_read_with_unknown_keys_and_marks() {
     row["metadata"] = json!({ "inconsistent": "newKind", "resolved": resolved });
 
     let row: ListedSnapshot = serde_json::from_value(row).unwrap();
-    assert!(!row.metadata.is_regular());
+    assert!(row.metadata.inconsistent);
     assert_eq!(row.metadata.resolved.unwrap().source, row.source);
     // A Job's spec stays strict.
     assert!(serde_json::from_value::<SourceId>(source).is_err());

@@ -3441,7 +3441,7 @@ spec:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
                                   SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
-                                  RestoreTestFailed, BackupsStopped or DatabaseChanged.
+                                  RestoreTestFailed, HooksMissing, BackupsStopped or DatabaseChanged.
                                 type: string
                               restore:
                                 description: Restore that has the details.
@@ -3553,6 +3553,38 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
+                type: object
+              storedBlobRetention:
+                description: >-
+                  The S3 Object Lock setting that the repository itself stores. It applies if the
+                  spec has no `blobRetention`.
+                nullable: true
+                properties:
+                  compliance:
+                    description: Locks that no user can remove or shorten.
+                    nullable: true
+                    properties:
+                      period:
+                        description: How long each lock lasts, such as `720h`. Between 24h and 87600h.
+                        maxLength: 32
+                        type: string
+                    required:
+                    - period
+                    type: object
+                  disabled:
+                    description: Stop setting and extending locks. Existing locks last until they expire.
+                    type: boolean
+                  governance:
+                    description: Locks that only users with `s3:BypassGovernanceRetention` can remove.
+                    nullable: true
+                    properties:
+                      period:
+                        description: How long each lock lasts, such as `720h`. Between 24h and 87600h.
+                        maxLength: 32
+                        type: string
+                    required:
+                    - period
+                    type: object
                 type: object
               storedSize:
                 description: >-

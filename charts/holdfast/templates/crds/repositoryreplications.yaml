@@ -1144,7 +1144,7 @@ spec:
                   approvalToken:
                     description: >-
                       Value of the `allow-destination-deletion` annotation that approves removing the
-                      backups that the source lost.
+                      backups that the source lost. It stays until a run copies again.
                     nullable: true
                     type: string
                   failures:

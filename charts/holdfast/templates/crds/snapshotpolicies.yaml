@@ -1942,7 +1942,8 @@ spec:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
                                   SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
-                                  RestoreTestFailed, BackupsStopped or DatabaseChanged. Later versions can add reasons.
+                                  RestoreTestFailed, HooksMissing, BackupsStopped or DatabaseChanged. Later versions can
+                                  add reasons.
                                 type: string
                               restore:
                                 description: Restore that has the details. It may have been deleted.

@@ -370,6 +370,11 @@ spec:
                     description: UID of the policy that has the backup's identity, and did not adopt it.
                     nullable: true
                     type: string
+                  deleted:
+                    description: >-
+                      A user deleted the backup's earlier Snapshot, so no command or Restore takes
+                      the backup unasked.
+                    type: boolean
                   inconsistent:
                     description: A pod restarted between the hooks, so the backup is restored only by name.
                     type: boolean

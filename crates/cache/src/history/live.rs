@@ -7,7 +7,7 @@ use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::policy::PolicyResolved;
 use holdfast_api::shared::Identity;
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy, names};
-use holdfast_core::history::{Entry, Origin, PvcHistory, State};
+use holdfast_core::history::{Entry, Origin, PvcHistory};
 use holdfast_core::identity::pvc_of_path;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -109,15 +109,15 @@ impl LiveObjects {
         deleted: &[&DeletedSnapshot],
         now: Timestamp,
     ) -> PvcHistory {
-        let mut entries: Vec<_> = snapshots
+        let state = existing.map(PvcState::of);
+        let listed = snapshots
             .iter()
-            .filter_map(|view| self.entry(view, now))
-            .collect();
-        entries.extend(deleted.iter().filter_map(|deleted| deleted_entry(deleted, now)));
-        let accepts = existing.is_some_and(|pvc| PvcState::of(pvc).accepts_inconsistency);
-        for entry in &mut entries {
-            entry.backup.flaw.take_if(|flaw| !flaw.counts(accepts));
-        }
+            .filter_map(|view| self.entry(view, state.as_ref(), now));
+        let binned = deleted
+            .iter()
+            .filter_map(|deleted| deleted_entry(deleted, state.as_ref(), now));
+        let mut entries: Vec<_> = listed.chain(binned).collect();
+        entries.retain(|entry| entry.backup.standing.is_in_history());
         entries.sort_by(|a, b| (a.started_at(), &a.backup.id).cmp(&(b.started_at(), &b.backup.id)));
 
         let mut snapshots = snapshots.to_vec();
@@ -126,7 +126,7 @@ impl LiveObjects {
             snapshots.retain(|view| self.origin(view).is_in_history());
         }
 
-        let evaluate = |pvc| super::of_pvc(pvc, &snapshots, self.policies(namespace), now);
+        let evaluate = |pvc| super::of_pvc(pvc, &snapshots, deleted, self.policies(namespace), now);
         let data = evaluate(existing);
         let is_of_other_volume = existing.is_some() && data.last_good().is_none();
         let policies = self.policies(namespace).filter(|policy| {
@@ -142,21 +142,10 @@ impl LiveObjects {
         }
     }
 
-    /// `None` unless the backup [is regular](SnapshotView::is_regular), and no Job is deleting it.
-    fn entry(&self, view: &SnapshotView, now: Timestamp) -> Option<Entry> {
+    fn entry(&self, view: &SnapshotView, pvc: Option<&PvcState>, now: Timestamp) -> Option<Entry> {
         let status = view.status.as_ref()?;
-        let mut deletion = status.deletion.iter();
-        if !view.is_regular() || deletion.any(|deletion| deletion.job.is_some() && deletion.outcome.is_none())
-        {
-            return None;
-        }
-
-        let state = match conditions::get(view.conditions(), conditions::UNREACHABLE) {
-            Some(condition) if view.is_unreachable() => State::Unreachable(condition.message.clone()),
-            _ if view.metadata.deletion_timestamp.is_some() => State::Terminating,
-            _ => State::Available,
-        };
-        let mut backup = super::backup(view, now)?;
+        let unreachable = conditions::get(view.conditions(), conditions::UNREACHABLE);
+        let mut backup = super::backup(view, pvc, now)?;
         backup.origin = self.origin(view);
         let repository = view.recorded_repository();
         let policy = self.policy_of(view).unwrap_or_default();
@@ -166,7 +155,7 @@ impl LiveObjects {
 
         Some(Entry {
             pvc: view.pvc()?.to_owned(),
-            state,
+            reconnection: unreachable.map(|it| it.message.clone()).unwrap_or_default(),
             policy,
             identity: view.identity().map(user_at_host).unwrap_or_default(),
             cluster: view.other_cluster().map(str::to_owned),
@@ -182,13 +171,12 @@ impl LiveObjects {
     }
 }
 
-fn deleted_entry(deleted: &DeletedSnapshot, now: Timestamp) -> Option<Entry> {
+fn deleted_entry(deleted: &DeletedSnapshot, pvc: Option<&PvcState>, now: Timestamp) -> Option<Entry> {
     let binned = &deleted.spec.snapshot;
 
     Some(Entry {
-        backup: super::deleted_backup(deleted, now)?,
+        backup: super::deleted_backup(deleted, pvc, now),
         pvc: pvc_of_deleted(deleted)?.to_owned(),
-        state: State::InBin,
         policy: binned
             .policy
             .as_ref()

@@ -6,10 +6,10 @@ use super::{
 use crate::health::{self, PvcState};
 use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
-use crate::{Cache, history};
+use crate::{Cache, history, standing};
 use holdfast_api::policy::{Retention, SourceSizes};
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy};
-use holdfast_core::history::{Backup, History};
+use holdfast_core::history::{Backup, Grade, History, Place};
 use holdfast_core::retention::{Completed, Keep, KeepReason, Retained, ended, retain};
 use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
@@ -49,8 +49,8 @@ pub struct Input {
     /// The updated `status.retention.sizes` of the lineages that have backups.
     pub sizes: Vec<SourceSizes>,
     exempt: BTreeMap<SnapshotId, KeepReason>,
-    /// The groups whose PVC has `accept --inconsistent`.
-    accepts_inconsistency: BTreeSet<String>,
+    /// The PVC of each group.
+    pvcs: BTreeMap<String, Arc<PvcState>>,
     now: Timestamp,
 }
 
@@ -66,7 +66,11 @@ impl Input {
 
         // A backup that cannot be restored at the moment stays exempt, because retention could still prune it.
         let mut groups: BTreeMap<String, Vec<Arc<SnapshotView>>> = BTreeMap::new();
-        for view in facts.snapshots.iter().filter(|view| view.is_regular()) {
+        for view in facts
+            .snapshots
+            .iter()
+            .filter(|view| view.standing(None).is_in_history())
+        {
             groups
                 .entry(group(view).unwrap_or_default())
                 .or_default()
@@ -82,11 +86,16 @@ impl Input {
             let managed: BTreeSet<_> = views.iter().filter_map(|view| view.snapshot_id()).collect();
             let mut backups = facts.pruned.remove(&source).unwrap_or_default();
             backups.retain(|backup| !managed.contains(&backup.id));
-            backups.extend(views.iter().filter_map(|view| history::backup(view, now)));
+            backups.extend(
+                views
+                    .iter()
+                    .filter_map(|view| history::backup(view, pvc.as_deref(), now)),
+            );
 
             let history = holdfast_core::history::Facts {
                 volume: pvc.as_ref().map(|pvc| pvc.volume.clone()),
                 backups,
+                deleted: Vec::new(),
                 sizes: sizes::stored_sizes(facts.sizes.iter().copied(), &source),
                 accepted_before: health::acceptance(pvc.as_deref(), &views, now),
             };
@@ -95,9 +104,7 @@ impl Input {
             for (lineage, sizes) in exemptions.sizes {
                 input.sizes.push(sizes::entry(&source, lineage, sizes));
             }
-            if pvc.is_some_and(|pvc| pvc.accepts_inconsistency) {
-                input.accepts_inconsistency.insert(source);
-            }
+            input.pvcs.extend(pvc.map(|pvc| (source, pvc)));
         }
 
         input.backups = facts
@@ -127,13 +134,13 @@ impl Input {
     pub fn of_snapshot(&self, view: &SnapshotView) -> Option<Completed> {
         let (id, group) = (view.snapshot_id()?, group(view)?);
         let ended_at = ended_at(view, self.now)?;
-        (!view.is_vanished()).then(|| Completed {
+        let standing = view.standing(self.pvcs.get(&group).map(Arc::as_ref));
+        (standing.place != Place::Vanished).then(|| Completed {
             uid: view.uid().to_owned(),
             id: id.clone(),
             ended_at,
             kept_for: self.kept_for(id, view.is_kept_by_pin(), is_recent_safety_backup(view, self.now)),
-            supplementary: view.is_partial() || view.is_safety_backup(),
-            doubtful: view.is_doubtful(self.accepts_inconsistency.contains(&group), self.now),
+            standing,
             group,
         })
     }
@@ -156,17 +163,13 @@ impl Input {
         let ended_at = ended::known(entry.ended_at(), self.now);
         let is_safety = snapshot.safety_backup && self.now < safety_backup_expiry(ended_at);
 
-        (snapshot.restarted_pod.is_none() && !snapshot.vanished).then(|| Completed {
+        let standing = standing::of_entry(entry, self.pvcs.get(&group).map(Arc::as_ref));
+        (standing.grade >= Grade::Safety && standing.place != Place::Vanished).then(|| Completed {
             uid: snapshot.uid.clone(),
             id: snapshot.id.clone(),
             ended_at,
             kept_for: self.kept_for(&snapshot.id, entry.is_pinned(), is_safety),
-            supplementary: snapshot.partial || snapshot.safety_backup,
-            doubtful: history::is_deleted_doubtful(
-                entry,
-                self.accepts_inconsistency.contains(&group),
-                self.now,
-            ),
+            standing,
             group,
         })
     }

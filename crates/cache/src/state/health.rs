@@ -1,10 +1,11 @@
 //! Works out which policies and repositories must evaluate a PVC's health again after a watch event.
 
-use super::{Kind, State, is_finished, link, tested_policy};
-use crate::keys::ObjectKey;
+use super::{Kind, State, deletion_queue, is_finished, link, tested_policy};
+use crate::keys::{self, ObjectKey};
+use crate::recycle_bin::{deleted_from, policy_key};
 use crate::views::SnapshotView;
 use crate::{Dirty, Term, selection};
-use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_api::{DeletedSnapshot, Restore, SnapshotPolicy, SnapshotSchedule, names};
 use kube::ResourceExt as _;
 use std::collections::BTreeSet;
 
@@ -26,6 +27,10 @@ impl State {
         if self.synced.len() < Kind::ALL.len() {
             return;
         }
+
+        // The PVC's losses and acceptances decide which of its deleted backups are held.
+        let entries = self.bin.deleted_from(pvc);
+        dirty.extend(self.bin.touch_all(entries).iter().map(deletion_queue));
 
         dirty.insert(Dirty::Pvc(pvc.clone()));
         let snapshots = self.snapshots.candidates(&Term::Pvc(&pvc.namespace, &pvc.name));
@@ -60,6 +65,18 @@ impl State {
             }
 
             dirty.insert(Dirty::Pvc(pvc.clone()));
+            link(&mut self.changed_pvcs, repository.clone(), pvc);
+            dirty.insert(Dirty::Health(repository));
+        }
+    }
+
+    /// A backup in the recycle bin can be the only sign of a loss.
+    pub(super) fn entry_health_changed(&mut self, entry: &DeletedSnapshot, dirty: &mut BTreeSet<Dirty>) {
+        if let Some(pvc) = deleted_from(entry)
+            && let Some(repository) = keys::resolve(entry.repository(), &pvc.namespace)
+        {
+            let policies = self.policies_of_pvc(&pvc).cloned().chain(policy_key(entry));
+            dirty.extend(policies.map(Dirty::Policy));
             link(&mut self.changed_pvcs, repository.clone(), pvc);
             dirty.insert(Dirty::Health(repository));
         }

@@ -104,7 +104,10 @@ impl State {
         let snapshot = &entry.spec.snapshot;
         let has_policy = policy_key(entry).is_some_and(|key| self.policies.contains_key(&key));
 
-        if entry.is_undelete_requested() && !has_policy {
+        // A Restore must learn that a user deleted this backup before it searches the repository.
+        let is_lost = !entry.was_pruned() && crate::recycle_bin::keeps_data(entry);
+
+        if is_lost || (entry.is_undelete_requested() && !has_policy) {
             self.mark_unlisted(&snapshot.namespace, &snapshot.unique_id, dirty);
         }
     }

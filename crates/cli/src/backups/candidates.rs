@@ -3,7 +3,7 @@
 
 use holdfast_core::command::Command;
 use holdfast_core::history::choice::{Doubt, DoubtKind, Run};
-use holdfast_core::history::{Entry, Origin, PvcHistory, State};
+use holdfast_core::history::{Entry, Origin, Place, PvcHistory};
 use holdfast_core::units;
 use jiff::Timestamp;
 
@@ -40,14 +40,20 @@ pub fn explain(doubt: &Doubt, namespace: &str) -> String {
     let pvc = &backup.pvc;
     let also = format!("PVC {pvc} was also backed up by {}, in {backup}.", writer(backup));
 
-    match (doubt.kind, &backup.state) {
-        (_, State::Unreachable(remedy)) => {
-            format!("The newer {backup} is unreachable. {}", printable(remedy))
+    match (doubt.kind, backup.place()) {
+        (_, Place::Unreachable) => {
+            format!(
+                "The newer {backup} is unreachable. {}",
+                printable(&backup.reconnection)
+            )
         }
         (DoubtKind::Loss(_) | DoubtKind::Inconsistent, _) => doubt.kind.describe(pvc).unwrap_or_default(),
         (DoubtKind::Misdated, _) => {
             format!("The newer {backup} is dated in the future, as by a wrong clock.")
         }
+        (DoubtKind::Deleted, Place::Deleted) => format!(
+            "The latest matching backup, {backup}, is intact, but a user deleted it. It is restored only by its name."
+        ),
         (DoubtKind::Deleted, _) => format!(
             "The latest matching backup, {backup}, is intact, but its Snapshot was deleted. To keep it, run `{}`.",
             Command::new("undelete")
@@ -107,9 +113,7 @@ impl Question<'_> {
             }
 
             let run = doubt.alternative(&self.histories, &self.run);
-            let is_reachable = run
-                .values()
-                .all(|entry| !matches!(entry.state, State::Unreachable(_)));
+            let is_reachable = run.values().all(|entry| entry.place() != Place::Unreachable);
             if is_reachable && run != self.run && all.iter().all(|other| other.run != run) {
                 let label = self.labels(doubt).0;
                 all.push(Candidate { label, run });

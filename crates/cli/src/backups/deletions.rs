@@ -11,7 +11,10 @@ use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotSchedule, conditions, names};
 pub use holdfast_cache::history::pvc_of_deleted as pvc_of;
 use holdfast_cache::keys::{ObjectKey, resolve};
+use holdfast_cache::standing;
+use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
+use holdfast_core::history::{Place, Standing};
 use holdfast_core::units;
 use jiff::Timestamp;
 use kube::{Resource as _, ResourceExt as _};
@@ -95,12 +98,9 @@ pub struct Deletion {
     pub expires_at: Option<Timestamp>,
     /// When the hold on a snapshot in the bin began.
     pub held_since: Option<Timestamp>,
-    /// The storage has lost the data, although Holdfast did not delete it.
+    /// See [`snapshots::standing`].
     #[serde(skip)]
-    pub is_vanished: bool,
-    /// The backup is neither a safety backup nor possibly inconsistent.
-    #[serde(skip)]
-    pub is_regular: bool,
+    pub standing: Standing,
 }
 
 fn as_text<S: Serializer>(key: &Option<RepositoryKey>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -148,8 +148,7 @@ impl Deletion {
             deleted_by: deletion.and_then(|deletion| deletion.deleted_by.as_deref().cloned()),
             expires_at: None,
             held_since: None,
-            is_vanished: snapshots::is_vanished(snapshot),
-            is_regular: !snapshots::is_safety_backup(snapshot) && !snapshots::is_inconsistent(snapshot),
+            standing: snapshots::standing(snapshot),
             namespace,
         }
     }
@@ -191,14 +190,19 @@ impl Deletion {
             deleted_by: binned.deleted_by.as_deref().cloned(),
             expires_at: Some(entry.spec.expires_at),
             held_since: entry.hold().map(|hold| hold.since),
-            is_vanished: binned.vanished,
-            is_regular: entry.start_if_usable().is_some(),
+            standing: standing::of_entry(entry, None),
         }
     }
 
     /// Whether the object is an entry of the recycle bin, as opposed to a Snapshot.
     pub fn is_in_bin(&self) -> bool {
         self.kind == DELETED_SNAPSHOT
+    }
+
+    /// The command that brings the Snapshot back.
+    pub fn undelete_command(&self) -> Command {
+        let object = format!("{}/{}", self.kind.to_lowercase(), self.name);
+        Command::new("undelete").arg(object).namespace(&self.namespace)
     }
 
     /// The cause in a table. A held Snapshot has none there, because [`explain_holds`] says what happened.
@@ -290,7 +294,7 @@ impl Listing {
 /// The sentences with which each view of a hold begins. `None` if no deletion is held.
 pub fn summarize_holds(holder: &str, deletions: &[Deletion]) -> Option<String> {
     let held = || deletions.iter().filter(|deletion| deletion.state.is_held());
-    let is_intact = held().all(|deletion| !deletion.is_vanished);
+    let is_intact = held().all(|deletion| deletion.standing.place != Place::Vanished);
     let intact = if is_intact { "The backups are intact. " } else { "" };
     let count = units::count(held().count(), "backup");
 

@@ -6,9 +6,9 @@ use anyhow::Result;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{ClusterRepository, DeletedSnapshot, Repository, Snapshot, SnapshotPolicy};
 use holdfast_cache::history::{LiveObjects, pvc_of_deleted};
-use holdfast_cache::views::RepositoryView;
+use holdfast_cache::views::{RepositoryView, SnapshotView};
 use holdfast_core::command::Command;
-use holdfast_core::history::{Entry, PvcHistory};
+use holdfast_core::history::{Entry, Grade, Place, PvcHistory};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -70,7 +70,7 @@ pub async fn read_bin(connection: &Connection) -> Result<Vec<DeletedSnapshot>> {
 
 /// Whether the backup belongs to the history of its PVC in the Snapshot's namespace.
 pub fn is_in_history(live: &LiveObjects, snapshot: &Snapshot) -> bool {
-    snapshots::view_of(snapshot).is_ok_and(|view| live.origin(&view).is_in_history())
+    live.origin(&snapshot.into()).is_in_history()
 }
 
 /// The objects of one namespace from which the histories of its PVCs follow.
@@ -86,23 +86,25 @@ pub struct Records<'a> {
 impl<'a> Records<'a> {
     /// The history of the PVC, which need not exist.
     pub fn history(&self, pvc: &str) -> PvcHistory {
-        let views = self.snapshots_of(pvc).filter_map(|snapshot| {
-            let mut view = snapshots::view_of(snapshot).ok()?;
-            // A view is decoded without this field, which tells the copies of a run apart.
-            view.status.as_mut()?.source = snapshot.status.as_ref()?.source.clone();
-            Some(Arc::new(view))
-        });
-        let views: Vec<_> = views.collect();
-
-        // The operator's namespace also has the entries of deleted namespaces.
-        let mut deleted: Vec<_> = self.deleted.iter().collect();
-        deleted.retain(|entry| {
-            entry.spec.snapshot.namespace == self.namespace && pvc_of_deleted(entry) == Some(pvc)
-        });
-
+        let views: Vec<_> = self
+            .snapshots_of(pvc)
+            .map(SnapshotView::from)
+            .map(Arc::new)
+            .collect();
+        let deleted = self.deleted_of(pvc);
         let existing = self.pvcs.iter().find(|existing| existing.name_any() == pvc);
         self.live
             .history(self.namespace, pvc, existing, &views, &deleted, clock::now())
+    }
+
+    /// The entries of the PVC in the recycle bin.
+    pub fn deleted_of(&self, pvc: &str) -> Vec<&'a DeletedSnapshot> {
+        // The operator's namespace also has the entries of deleted namespaces.
+        let all = self.deleted.iter();
+        all.filter(|entry| {
+            entry.spec.snapshot.namespace == self.namespace && pvc_of_deleted(entry) == Some(pvc)
+        })
+        .collect()
     }
 
     fn snapshots_of(&self, pvc: &str) -> impl Iterator<Item = &'a Snapshot> {
@@ -115,7 +117,7 @@ impl<'a> Records<'a> {
     pub fn newer_vanished(&self, chosen: &Entry, at: Option<Timestamp>) -> Option<String> {
         let (_, name) = self
             .snapshots_of(&chosen.pvc)
-            .filter(|snapshot| snapshots::is_vanished(snapshot))
+            .filter(|snapshot| snapshots::standing(snapshot).place == Place::Vanished)
             .filter_map(|snapshot| Some((snapshots::data_time(snapshot)?, snapshot.name_any())))
             .filter(|(time, _)| *time > chosen.data_time() && at.is_none_or(|at| *time <= at))
             .max()?;
@@ -164,7 +166,7 @@ pub fn compare<'a>(earlier: &Snapshot, backups: impl IntoIterator<Item = &'a Sna
     let newer = backups.into_iter().filter(|backup| {
         started(backup) > started(earlier)
             && snapshots::other_hostname(backup) == snapshots::other_hostname(earlier)
-            && snapshots::is_usable(backup)
+            && snapshots::standing(backup).is_available_as(Grade::Partial)
     });
     let command = match newer.max_by_key(|backup| started(backup)) {
         Some(newest) => Command::new("diff").args([earlier, newest].map(argument)),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_cache::retention::{backup_interval, counts, is_recent_safety_backup};
+use holdfast_cache::views::SnapshotView;
 use holdfast_quota_core::admission::Quota;
 use holdfast_quota_core::snapshots::LimitUsage;
 use holdfast_quota_core::snapshots::verdict::{Backup, Source};
@@ -181,7 +182,7 @@ impl Limit {
         let snapshots: Vec<_> = snapshots.into_iter().collect();
         for &snapshot in &snapshots {
             if snapshot.metadata.namespace.as_ref() == Some(&self.namespace)
-                && let Ok(view) = snapshots::view_of(snapshot)
+                && let view = SnapshotView::from(snapshot)
                 && (counts(&view) && !is_recent_safety_backup(&view, now) || view.unmanaged().is_some())
             {
                 let policy = view

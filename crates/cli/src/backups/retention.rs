@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde::Serialize;
 
-use crate::backups::snapshots::{self, view_of};
+use crate::backups::snapshots;
 
 /// What retention does with one Snapshot.
 #[derive(Debug, Serialize)]
@@ -55,20 +55,22 @@ pub fn input<'a>(
         .filter(|s| {
             s.metadata.namespace == policy.metadata.namespace && snapshots::policy(s) == Some(&key.name)
         })
-        .filter_map(|snapshot| view_of(snapshot).ok().map(Arc::new))
+        .map(|snapshot| Arc::new(SnapshotView::from(snapshot)))
         .collect();
 
-    let pvc = |name: &str| {
-        let mut own = pvcs
-            .iter()
-            .filter(|pvc| pvc.metadata.namespace == policy.metadata.namespace);
-        let pvc = own.find(|pvc| pvc.metadata.name.as_deref() == Some(name))?;
-        pvc.metadata
-            .deletion_timestamp
-            .is_none()
-            .then(|| Arc::new(PvcState::of(pvc)))
-    };
+    let pvc = |name: &str| pvc_state(pvcs, &key.namespace, name);
     (Input::new(Facts::of(policy, &views), pvc, now), views)
+}
+
+/// The acceptances and the volume of a PVC, unless it is missing or being deleted.
+pub fn pvc_state(all: &[PersistentVolumeClaim], namespace: &str, name: &str) -> Option<Arc<PvcState>> {
+    let pvc = all.iter().find(|pvc| {
+        (pvc.metadata.namespace.as_deref(), pvc.metadata.name.as_deref()) == (Some(namespace), Some(name))
+    })?;
+    pvc.metadata
+        .deletion_timestamp
+        .is_none()
+        .then(|| Arc::new(PvcState::of(pvc)))
 }
 
 /// Applies `spec.retention` to the [`input`]. The result is ordered by source, newest first.

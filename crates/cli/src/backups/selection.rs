@@ -11,6 +11,7 @@ use holdfast_api::shared::Identity;
 use holdfast_api::{DeletedSnapshot, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_cache::history::has_identity;
 use holdfast_core::command::Command;
+use holdfast_core::history::Grade;
 use holdfast_protocol::ids::SnapshotId;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
@@ -129,7 +130,7 @@ impl SelectedBackup {
             repository: snapshots::repository(snapshot).map(str::to_owned),
         };
         if is_own
-            && snapshots::is_usable(snapshot)
+            && snapshots::standing(snapshot).is_available_as(Grade::Partial)
             && let Ok(source) = selection.of_policy(policy)
         {
             self.spec = source.spec;

@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result};
-use holdfast_api::conditions::HasConditions as _;
 use holdfast_api::health::PvcHealth;
 use holdfast_api::protection::RecordedProtection;
 use holdfast_api::reference::is_name;
 use holdfast_api::restore::RecordedVolume;
 use holdfast_api::shared::{Identity, RepositoryRef};
 use holdfast_api::snapshot::{Discovered, Stats};
-use holdfast_api::{Snapshot, conditions, names};
+use holdfast_api::{DeletedSnapshot, Snapshot, conditions, names};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::views::SnapshotView;
-use holdfast_core::history::Provenance;
+use holdfast_core::history::{Grade, Provenance, Standing};
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -52,8 +50,7 @@ pub fn pvc(snapshot: &Snapshot) -> Option<&str> {
 /// Whether an earlier Snapshot of the same backup had this name.
 pub fn had_name(snapshot: &Snapshot, name: &str) -> bool {
     let original = snapshot.annotations().get(names::ORIGINAL_NAME);
-    original.is_some_and(|original| original == name)
-        || view_of(snapshot).is_ok_and(|view| view.was_listed_as(name))
+    original.is_some_and(|original| original == name) || SnapshotView::from(snapshot).was_listed_as(name)
 }
 
 /// The snapshot's ID in the repository.
@@ -83,7 +80,7 @@ pub fn owner(snapshot: &Snapshot) -> Owner<'_> {
 
 /// See [`SnapshotView::is_of_own_namespace`].
 pub fn has_own_hostname(snapshot: &Snapshot) -> bool {
-    view_of(snapshot).is_ok_and(|view| view.is_of_own_namespace())
+    SnapshotView::from(snapshot).is_of_own_namespace()
 }
 
 /// The ID of the cluster that took the backup, unless that is this cluster.
@@ -175,15 +172,20 @@ pub fn describe(snapshot: &Snapshot) -> String {
 
 /// The backup's hostname, if it is that of another namespace or of a machine outside the cluster.
 pub fn other_hostname(snapshot: &Snapshot) -> Option<&str> {
-    if policy(snapshot).is_some() || view_of(snapshot).ok()?.is_of_own_namespace() {
+    if policy(snapshot).is_some() || has_own_hostname(snapshot) {
         return None;
     }
     Some(&identity(snapshot)?.hostname)
 }
 
-/// See [`SnapshotView::is_restore_point`].
-pub fn is_restore_point(snapshot: &Snapshot) -> bool {
-    view_of(snapshot).is_ok_and(|view| view.is_restore_point())
+/// How good the backup is and where it is, without the acceptances that only its PVC has.
+pub fn standing(snapshot: &Snapshot) -> Standing {
+    SnapshotView::from(snapshot).standing(None)
+}
+
+/// Whether a user can restore the backup now, at least by naming it.
+pub fn is_available(snapshot: &Snapshot) -> bool {
+    standing(snapshot).is_available_as(Grade::Safety)
 }
 
 /// If no repository object can read the backup, a message that says how to reconnect.
@@ -206,11 +208,6 @@ pub fn is_safety_backup(snapshot: &Snapshot) -> bool {
     snapshot.annotations().contains_key(names::SAFETY_BACKUP)
 }
 
-/// Whether the last scan did not find the backup in its repository.
-pub fn is_vanished(snapshot: &Snapshot) -> bool {
-    conditions::is_true(snapshot.conditions(), conditions::VANISHED)
-}
-
 /// Whether the backup is of a volume whose restore was unfinished.
 pub fn is_incomplete(snapshot: &Snapshot) -> bool {
     let stats = snapshot.status.as_ref().and_then(|status| status.stats.as_ref());
@@ -222,33 +219,21 @@ pub fn changed_database(snapshot: &Snapshot) -> Option<&str> {
     stats(snapshot)?.changed_database.as_deref()
 }
 
-/// See [`SnapshotView::is_inconsistent`].
-pub fn is_inconsistent(snapshot: &Snapshot) -> bool {
-    view_of(snapshot).is_ok_and(|view| view.is_inconsistent())
-}
-
-/// See [`SnapshotView::is_usable`].
-pub fn is_usable(snapshot: &Snapshot) -> bool {
-    view_of(snapshot).is_ok_and(|view| view.is_usable())
-}
-
-/// Converts a Snapshot to the operator's cached representation.
-pub fn view_of(snapshot: &Snapshot) -> Result<SnapshotView> {
-    serde_json::to_value(snapshot)
-        .and_then(serde_json::from_value)
-        .context("cannot decode a Snapshot; check that the plugin and the operator have the same version")
-}
-
 /// Evaluates a PVC with the operator's rules, as if it had no policy. `backups` are the PVC's Snapshots, and `existing` is
 /// `None` for a missing PVC.
 pub fn health<'a>(
     key: &ObjectKey,
     existing: Option<&PersistentVolumeClaim>,
     backups: impl IntoIterator<Item = &'a Snapshot>,
+    binned: &[&DeletedSnapshot],
     now: Timestamp,
 ) -> PvcHealth {
-    let views: Vec<_> = backups.into_iter().flat_map(view_of).map(Arc::new).collect();
-    holdfast_cache::health::of_pvc(key, existing, &views, now)
+    let views: Vec<_> = backups
+        .into_iter()
+        .map(SnapshotView::from)
+        .map(Arc::new)
+        .collect();
+    holdfast_cache::health::of_pvc(key, existing, &views, binned, now)
 }
 
 /// Whether the backup is of this PVC and in this repository. `None` matches any.

@@ -9,10 +9,10 @@ use holdfast_api::catalog::replaced_clusters;
 use holdfast_api::snapshot::UnmanagedCause;
 use holdfast_cache::keys::RepositoryKey;
 use holdfast_cache::unmanaged::{self, Advice, Group};
+use holdfast_cache::views::SnapshotView;
 use holdfast_core::command::Operand as _;
 use kube::Resource as _;
 
-use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::text::printable;
 
@@ -36,11 +36,7 @@ pub fn groups<'a>(all: impl IntoIterator<Item = &'a Snapshot>, objects: &[AnyObj
         find_repository(objects, key).map_or_else(Vec::new, |found| replaced_clusters(found.meta()))
     };
     let groups = by_namespace.into_values().flat_map(|all| {
-        let views: Vec<_> = all
-            .into_iter()
-            .flat_map(snapshots::view_of)
-            .map(Arc::new)
-            .collect();
+        let views: Vec<_> = all.into_iter().map(SnapshotView::from).map(Arc::new).collect();
         unmanaged::groups(&views, replaced)
     });
     groups.collect()

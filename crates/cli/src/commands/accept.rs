@@ -21,6 +21,7 @@ use crate::client::arguments;
 use crate::client::clock;
 use crate::client::connect::{Connection, list_matching};
 use crate::client::kinds::Kind;
+use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::{MergePatch, RequestMode};
 use crate::diagnosis::health;
@@ -42,7 +43,7 @@ Examples:
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
   kubectl holdfast accept pvc/cache --inconsistent  # has a database that you do not need
-  kubectl holdfast accept policy/wiki         # is suspended or has no schedule on purpose
+  kubectl holdfast accept policy/wiki         # is suspended, or lacks a schedule or its recovered hooks, on purpose
   kubectl holdfast accept namespace/staging   # was deleted; needs write access to the ClusterRepository";
 
 #[derive(Debug, clap::Args)]
@@ -80,7 +81,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
                 print(&accept_namespace(connection, name).await?)?;
             }
             (kind, name) if !has_flag && Kind::named(kind).is_ok_and(|kind| kind.is::<SnapshotPolicy>()) => {
-                print(&accept_stop(connection, name).await?)?;
+                print(&accept_policy(connection, name).await?)?;
             }
             (kind, name) => {
                 for pvc in pvcs_of_workload(connection, kind, name, args).await? {
@@ -118,12 +119,38 @@ async fn pvcs_of_workload(
     Ok(if applies_to_all { group.pvcs } else { lost })
 }
 
+fn pvcs_of(policy: &SnapshotPolicy) -> impl Iterator<Item = &PvcHealth> {
+    let health = policy.status.iter().flat_map(|status| &status.health);
+    health.flat_map(|health| &health.pvcs)
+}
+
 /// The health of the policy's PVCs that get no scheduled backups from it.
 fn stopped_pvcs(policy: &SnapshotPolicy) -> impl Iterator<Item = &PvcHealth> {
-    let health = policy.status.iter().flat_map(|status| &status.health);
-    health
-        .flat_map(|health| &health.pvcs)
-        .filter(|entry| entry.stopped_since.is_some())
+    pvcs_of(policy).filter(|entry| entry.stopped_since.is_some())
+}
+
+/// Accepts that a policy was recovered without its hooks, and that it has stopped.
+async fn accept_policy(connection: &Connection, name: &str) -> Result<String> {
+    let policy = health::wait_for_policy_status(connection, name).await?;
+    if policy.missing_hooks().is_none() {
+        return accept_stop(connection, name).await;
+    }
+
+    let patch = MergePatch::of(&policy, |policy| {
+        _ = policy.annotations_mut().remove(names::HOOKS_MISSING)
+    });
+    objects::patch::<SnapshotPolicy>(connection, name, &patch, RequestMode::Persist).await?;
+    let read = async || objects::get::<SnapshotPolicy>(connection, name).await;
+    let policy = wait_for("confirmed the acceptance", read, |policy| {
+        pvcs_of(policy).all(|entry| entry.problem(Reason::HooksMissing).is_none())
+    })
+    .await?;
+
+    let mut text = format!("Accepted that policy {name} backs up without its hooks.\n");
+    if stopped_pvcs(&policy).next().is_some() {
+        text += &accept_stop(connection, name).await?;
+    }
+    Ok(text)
 }
 
 /// Accepts that a policy is suspended or has no schedule.
@@ -268,7 +295,7 @@ impl Observed {
     fn may_await_scan(&self) -> bool {
         let objects = self.inventory.all_objects().into_iter();
         let mut catalogs = objects.filter_map(|object| object.repository_status()?.catalog.as_ref());
-        !self.backups().any(snapshots::is_restore_point)
+        !self.backups().any(snapshots::is_available)
             && (self.inventory.lacks_cluster_repositories
                 || catalogs.any(|catalog| catalog.scan_due.is_some()))
     }
@@ -287,7 +314,7 @@ impl Observed {
 
     /// Whether the PVC could be deleted now without causing an error.
     fn allows_deletion(&self) -> bool {
-        snapshots::health(&self.key, None, self.backups(), clock::now())
+        snapshots::health(&self.key, None, self.backups(), &[], clock::now())
             .problem(Reason::PvcMissing)
             .is_none_or(|problem| problem.severity == ProblemSeverity::Warning)
     }
@@ -466,6 +493,19 @@ async fn describe_remains(connection: &Connection, before: &Observed) -> Result<
         if group.backups.iter().any(|view| view.pvc() == Some(&now.key.name)) {
             text += &(unmanaged::describe(&group, &group.brief_advice()) + "\n");
         }
+    }
+
+    let (index, pvc) = (
+        Index::new(&before.inventory),
+        ObjectName::new::<PersistentVolumeClaim>(Some(&now.key.namespace), &now.key.name),
+    );
+    let mut best = before.health.iter().filter_map(|health| health.best_backup());
+    if let Some(deletion) = best.find_map(|backup| index.deletion_of(&pvc, &backup.snapshot)) {
+        let undelete = deletion.undelete_command();
+        return Ok(text
+            + &format!(
+                "That backup was deleted earlier, and can now expire. To keep it:\n    {undelete}\n"
+            ));
     }
 
     // Retention exempts the last backup before an accepted loss.

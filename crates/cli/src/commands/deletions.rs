@@ -198,7 +198,7 @@ pub fn legend(all: &[Deletion], namespace: Option<&str>) -> String {
     }
 
     if all.iter().any(|deletion| deletion.state == State::ExpiryHeld) {
-        text += "ExpiryHeld: the backup stays in the recycle bin, because it is the last of its PVC or too many days \
+        text += "ExpiryHeld: the backup stays in the recycle bin, because no other replaces it or too many days \
                  would have no backup. After an approval, it can be undeleted until it expires.\n";
     }
     if all.iter().any(|deletion| deletion.state == State::Vanished) {

@@ -130,6 +130,7 @@ async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis
     let mut notes = inventory.notes.clone();
     notes.extend(checks::empty_starts::notices(&inventory, now));
     notes.extend(checks::repositories::notices(&inventory, now));
+    notes.extend(checks::misdated::notice(&inventory, now));
     // These notices count backups.
     if !inventory.is_being_listed() {
         notes.extend(unmanaged::notices(&inventory, args.output != Output::Table));

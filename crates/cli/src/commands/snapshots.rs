@@ -8,6 +8,7 @@ use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
 use holdfast_cache::history::LiveObjects;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
+use holdfast_core::history::{Grade, Place};
 use holdfast_core::retention::KeepReason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -17,8 +18,8 @@ use crate::backups::history::{self, Records};
 use crate::backups::retention;
 use crate::backups::selected_policy::BackupFilter;
 use crate::backups::snapshots::{
-    changed_database, cluster, data_time, is_incomplete, is_inconsistent, is_safety_backup, other_hostname,
-    policy, pvc, repository, taken_by,
+    changed_database, cluster, data_time, is_incomplete, is_safety_backup, other_hostname, policy, pvc,
+    repository, standing, taken_by,
 };
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -288,10 +289,13 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
         // Its name is long, so the usual phase is left out.
         state = format!("{state},SafetyBackup").replace("Succeeded,", "");
     }
+    if standing(snapshot).place == Place::Deleted {
+        state.push_str(",Deleted");
+    }
     if is_incomplete(snapshot) {
         state.push_str(",Incomplete");
     }
-    if is_inconsistent(snapshot) {
+    if standing(snapshot).grade == Grade::Restarted {
         state.push_str(",Inconsistent");
     }
     if changed_database(snapshot).is_some() {

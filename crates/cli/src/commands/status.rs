@@ -163,7 +163,7 @@ impl Layout {
         if text.contains('*') {
             text += "(* includes backups that another policy or cluster took)\n";
         }
-        Some(text + "(one mark per day in UTC: ● backup, x only failures, · none)\n")
+        Some(text + "(one mark per day in UTC: ● good backup, ○ other backups, x only failures, · none)\n")
     }
 
     fn quotas(&self, all: &[Limit]) -> Option<String> {
@@ -258,14 +258,12 @@ fn day_of(time: Timestamp) -> i64 {
 
 /// The timeline's character for one day.
 fn mark(row: &PvcRow, day: i64) -> char {
-    if row
-        .backups
-        .iter()
-        .chain(&row.held)
-        .any(|time| day_of(*time) == day)
-    {
+    let has = |times: &[Timestamp]| times.iter().any(|time| day_of(*time) == day);
+    if has(&row.good) {
         '●'
-    } else if row.failures.iter().any(|time| day_of(*time) == day) {
+    } else if has(&row.backups) || has(&row.held) {
+        '○'
+    } else if has(&row.failures) {
         'x'
     } else {
         '·'

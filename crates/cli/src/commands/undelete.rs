@@ -157,8 +157,7 @@ fn update_count(limit: &mut Limit, listing: &Listing) {
     }
 
     let live = listing.snapshots.iter().filter(|snapshot| {
-        snapshot.metadata.namespace.as_ref() == Some(&limit.namespace)
-            && snapshots::is_restore_point(snapshot)
+        snapshot.metadata.namespace.as_ref() == Some(&limit.namespace) && snapshots::is_available(snapshot)
     });
     let binned = listing.entries.iter().filter(|entry| {
         entry.spec.snapshot.namespace == limit.namespace && entry.spec.cause != Cause::Routine

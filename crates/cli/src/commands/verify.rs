@@ -8,6 +8,7 @@ use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::verification::{self, HandledRequest, VerificationRun};
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use holdfast_core::command::Command;
+use holdfast_core::history::Place;
 use holdfast_core::units;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
@@ -106,9 +107,9 @@ fn uses(target: &SelectedPolicy, kind: RepositoryKind, name: &str) -> bool {
 
 /// Describes the backups that are missing from their repository, if there are any.
 fn vanished(connection: &Connection, backups: &[Snapshot]) -> Option<String> {
-    let mut missing = backups
-        .iter()
-        .filter(|backup| snapshots::is_vanished(backup) && backup.metadata.deletion_timestamp.is_none());
+    let mut missing = backups.iter().filter(|backup| {
+        snapshots::standing(backup).place == Place::Vanished && backup.metadata.deletion_timestamp.is_none()
+    });
     let first = missing.next()?.name_any();
     Some(format!(
         "the repository lacks {}, such as snapshot/{first}: run `{}`",

@@ -9,8 +9,8 @@ use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_cache::retention::safety_until;
 use holdfast_core::command::Operand as _;
-use holdfast_core::history::Request;
 use holdfast_core::history::choice::choose;
+use holdfast_core::history::{Grade, Place, Request};
 use holdfast_core::reasons::{Reason, Remedy};
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -166,8 +166,8 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         row,
         ..
     } = *volume;
-    let (good, held, failed) = row
-        .map(|row| (&row.backups[..], &row.held[..], &row.failures[..]))
+    let (good, kept, held, failed) = row
+        .map(|row| (&row.good[..], &row.backups[..], &row.held[..], &row.failures[..]))
         .unwrap_or_default();
 
     json!({
@@ -175,7 +175,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         "pvc": pvc,
         "policy": policy,
         "state": volume.state,
-        "count": good.len(),
+        "count": kept.len(),
         "held": held.len(),
         "last": row.and_then(|row| row.last_good),
         "size": row.and_then(|row| row.size_bytes),
@@ -184,7 +184,7 @@ fn volume_row(data: &Data, volume: &Volume<'_>) -> Value {
         "copy_method": row.and_then(|row| row.copy_method),
         "capacity": data.capacities.get(&format!("{namespace}/{pvc}")),
         "joins": data.policies_to_join.get(&format!("{namespace}/{pvc}")),
-        "days": plot::timeline(&[good, held].concat(), failed, data.read_at),
+        "days": plot::timeline(good, &[kept, held].concat(), failed, data.read_at),
         "problems": findings_of(data, namespace, policy, Some(pvc)).len(),
     })
 }
@@ -199,8 +199,10 @@ fn is_missing(row: &PvcRow) -> bool {
 /// source.
 fn repository_rows(data: &Data, deletions: &[Deletion]) -> Vec<Value> {
     let snapshots = data.listing.snapshots.iter();
-    let live = snapshots.filter(|s| snapshots::is_restore_point(s));
-    let held = deletions.iter().filter(|d| d.state.is_held() && !d.is_vanished);
+    let live = snapshots.filter(|s| snapshots::is_available(s));
+    let held = deletions
+        .iter()
+        .filter(|d| d.state.is_held() && d.standing.place != Place::Vanished);
 
     let mut contents = BTreeMap::<String, Vec<Deletion>>::new();
     for backup in live.map(Deletion::of_snapshot).chain(held.rev().cloned()) {
@@ -217,9 +219,9 @@ fn repository_rows(data: &Data, deletions: &[Deletion]) -> Vec<Value> {
 
         // The backups are sorted newest first, with the held ones last.
         let mut seen = BTreeSet::new();
-        let newest = backups
-            .iter()
-            .filter(|backup| backup.is_regular && seen.insert((&backup.snapshot_namespace, &backup.pvc)));
+        let newest = backups.iter().filter(|backup| {
+            backup.standing.is_in_history() && seen.insert((&backup.snapshot_namespace, &backup.pvc))
+        });
         json!({
             "status": row,
             "location": data.locations.get(&key),
@@ -337,7 +339,7 @@ pub fn history(data: &Data, params: &Params) -> Result<Page> {
     let restore_points: Vec<_> = of_pvc
         .iter()
         .copied()
-        .filter(|s| snapshots::is_restore_point(s))
+        .filter(|s| snapshots::is_available(s))
         .collect();
     let newest = default_backup(data, policy_name, pvc, &restore_points);
 
@@ -502,11 +504,10 @@ fn backup_state(snapshot: &Snapshot, deletion: &Deletion) -> String {
 
     if snapshot.metadata.deletion_timestamp.is_some() {
         format!("{:?}", deletion.state).replace("Pending", "Deleting")
-    } else if snapshots::is_inconsistent(snapshot) {
+    } else if deletion.standing.grade == Grade::Restarted {
         "Inconsistent".to_owned()
-    } else if !snapshots::is_restore_point(snapshot) && status.is_some_and(|status| status.snapshot.is_some())
-    {
-        "Vanished".to_owned()
+    } else if deletion.standing.place != Place::Available {
+        format!("{:?}", deletion.standing.place)
     } else {
         format!("{phase:?}")
     }
@@ -515,12 +516,10 @@ fn backup_state(snapshot: &Snapshot, deletion: &Deletion) -> String {
 /// `policy` is that of the page.
 fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
     let status = snapshot.status.as_ref();
-    let usable = snapshots::is_restore_point(snapshot);
+    let usable = snapshots::is_available(snapshot);
     let deletion = Deletion::of_snapshot(snapshot);
     let is_deleted = snapshot.metadata.deletion_timestamp.is_some();
-    let kept_until = snapshots::view_of(snapshot)
-        .ok()
-        .and_then(|view| safety_until(&view, clock::now()));
+    let kept_until = safety_until(&snapshot.into(), clock::now());
 
     let needs_quota = runs::needs_quota(snapshot);
 

@@ -14,15 +14,16 @@ const HEIGHT: i128 = 120;
 /// A chart has at most one point in each interval of this width.
 const STEP: i128 = 4;
 
-/// One entry for each day in UTC, ending today, with its numbers of restore points and failures.
-pub fn timeline(good: &[Timestamp], failed: &[Timestamp], now: Timestamp) -> Value {
+/// One entry for each day in UTC, ending today, with its numbers of good backups, of all kept ones and of failures.
+pub fn timeline(good: &[Timestamp], kept: &[Timestamp], failed: &[Timestamp], now: Timestamp) -> Value {
     let days = (0..DAYS).rev().map(|age| {
         let day = day_of(now) - age;
         let start = Timestamp::from_second(day * SECONDS_PER_DAY).unwrap_or(now);
         json!({
             "date": start.strftime("%Y-%m-%d").to_string(),
             "good": count_on(day, good),
-            "failed": count_on(day, failed),
+            "kept": count_on(day, kept),
+        "failed": count_on(day, failed),
         })
     });
     Value::Array(days.collect())

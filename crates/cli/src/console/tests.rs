@@ -527,6 +527,19 @@ async fn pages_show_running_backups_and_the_stored_size() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn history_tells_an_unreachable_backup_from_a_vanished_one() {
+    for (state, other) in [("Unreachable", "Vanished"), ("Vanished", "Unreachable")] {
+        let browser = Browser::new(false).await;
+        browser.env.apply(json!(snapshot("absent", |s| {
+            s["status"]["conditions"] = json!([condition(state, "True", state, "m")]);
+        })));
+        let text = browser.get("history?ns=a&policy=p&pvc=data").await;
+        let has_badge = |state| text.contains(&format!(">{state}</span>"));
+        assert!(has_badge(state) && !has_badge(other), "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn restore_form_of_a_block_volume_does_not_mention_files() {
     let browser = Browser::new(false).await;
     let pvc = json!({

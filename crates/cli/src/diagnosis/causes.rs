@@ -97,6 +97,7 @@ const ORIGINS: [(Origin, &[Reason]); 4] = [
         Origin::Policy,
         &[
             Reason::PolicyNotReady,
+            Reason::HooksMissing,
             Reason::BackupsOverdue,
             Reason::SourcePvcMissing,
             Reason::PvcTerminating,

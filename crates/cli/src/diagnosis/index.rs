@@ -7,8 +7,9 @@ use holdfast_api::provenance::volume_name;
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::workload::populator;
 use holdfast_api::{DeletedSnapshot, Restore, Snapshot, SnapshotPolicy};
+use holdfast_cache::health::PvcState;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::Resource as _;
+use kube::{Resource as _, ResourceExt as _};
 
 use super::finding::Related;
 use super::inventory::Inventory;
@@ -33,6 +34,7 @@ pub struct Index<'a> {
     pub unpopulated: BTreeMap<ObjectName, String>,
     /// The Restore that has yet to create or fill each PVC. A volume populator may not exist.
     pub awaited_restores: BTreeMap<ObjectName, ObjectName>,
+    pvcs: BTreeMap<ObjectName, &'a PersistentVolumeClaim>,
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
     /// The entries that each PVC has in the recycle bin.
@@ -86,6 +88,11 @@ impl<'a> Index<'a> {
             unreachable,
             inventory,
             objects: objects.collect(),
+            pvcs: inventory
+                .pvcs
+                .iter()
+                .map(|pvc| (ObjectName::of(pvc), pvc))
+                .collect(),
             backups,
             binned,
         }
@@ -94,6 +101,22 @@ impl<'a> Index<'a> {
     /// The object, if it exists and the user may read it.
     pub fn get(&self, name: &ObjectName) -> Option<&'a AnyObject> {
         self.objects.get(name).copied()
+    }
+
+    /// What the metadata of an existing PVC says about its data.
+    pub fn pvc_state(&self, pvc: &ObjectName) -> Option<PvcState> {
+        self.pvcs.get(pvc).map(|pvc| PvcState::of(pvc))
+    }
+
+    /// The deletion of the backup of a PVC whose Snapshot had this name.
+    pub fn deletion_of(&self, pvc: &ObjectName, snapshot: &str) -> Option<Deletion> {
+        if let Some(found) = self.backups_of(pvc).iter().find(|it| it.name_any() == snapshot) {
+            return deletions::destroys_data(found).then(|| Deletion::of_snapshot(found));
+        }
+        let mut entries = self.binned.get(pvc)?.iter();
+        entries
+            .find(|entry| entry.spec.snapshot.name == snapshot)
+            .map(|entry| Deletion::of_entry(entry))
     }
 
     /// The Snapshots of a PVC.

@@ -9,7 +9,10 @@ use holdfast_api::policy::CopyMethod;
 use holdfast_api::repository::StoredSize;
 use holdfast_api::restore_test::TestStatus;
 use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
+use holdfast_cache::health::PvcState;
 use holdfast_cache::history::LiveObjects;
+use holdfast_cache::views::SnapshotView;
+use holdfast_core::history::{Grade, Place};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -74,7 +77,8 @@ impl Report {
             // The rows are sorted by PVC.
             let first = names.partition_point(|other| Some(other) < name.as_ref());
             let end = names.partition_point(|other| Some(other) <= name.as_ref());
-            add_history(&mut pvcs[first..end], &history, &live);
+            let state = name.and_then(|name| index.pvc_state(&name));
+            add_history(&mut pvcs[first..end], &history, &live, state.as_ref());
         }
         for (row, pvc) in pvcs.iter_mut().zip(&names) {
             add_held(row, pvc, &index);
@@ -177,7 +181,7 @@ pub struct PvcRow {
     pub is_being_listed: bool,
     /// The open problems, as the operator last published them.
     pub problems: Vec<Problem>,
-    /// The data time and the logical size of the last good backup or, without one, of the newest held backup.
+    /// The data time and the logical size of the last good backup or, without one, of the newest such backup that is held.
     pub last_good: Option<Timestamp>,
     pub size_bytes: Option<i64>,
     pub last_verified: Option<Timestamp>,
@@ -190,6 +194,9 @@ pub struct PvcRow {
     pub failures: Vec<Timestamp>,
     /// The times of the deleted backups that a hold keeps intact.
     pub held: Vec<Timestamp>,
+    /// Those of `backups` and `held` that are good, and have the data of the PVC.
+    #[serde(skip)]
+    pub good: Vec<Timestamp>,
     /// Number of the backups that no policy manages.
     pub discovered: usize,
     /// Number of the backups that another policy or cluster took.
@@ -225,6 +232,7 @@ impl PvcRow {
             backups: Vec::new(),
             failures: Vec::new(),
             held: Vec::new(),
+            good: Vec::new(),
             discovered: 0,
             by_others: 0,
         }
@@ -233,13 +241,15 @@ impl PvcRow {
 
 /// Fills the timelines of one PVC's `rows` from its Snapshots. Each counts in the row of its policy and repository or, if
 /// there is none, in the nearest rows.
-fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) {
+fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects, pvc: Option<&PvcState>) {
     for object in history {
         let Some(snapshot) = object.get() else { continue };
-        let view = snapshots::view_of(snapshot).ok();
-        let Some(view) = view.filter(|view| live.origin(view).is_in_history()) else {
+        let view = SnapshotView::from(snapshot);
+        if !live.origin(&view).is_in_history() {
             continue;
-        };
+        }
+
+        let standing = view.standing(pvc);
 
         let is_held = conditions::is_true(object.conditions(), conditions::DELETION_HELD);
         let policy = live.policy_of(&view);
@@ -247,9 +257,10 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
         let nearness = |row: &PvcRow| (row.policy == policy, repository == Some(row.repository.as_str()));
         let nearest = rows.iter().map(nearness).max();
         for row in rows.iter_mut().filter(|row| Some(nearness(row)) == nearest) {
-            if view.is_restore_point() {
+            if standing.is_available_as(Grade::Safety) {
                 let is_of_other_policy = row.policy.is_some() && snapshots::taken_by(snapshot) != row.policy;
                 row.backups.push(view.data_time());
+                row.good.extend(standing.is_good().then(|| view.data_time()));
                 row.discovered += usize::from(view.policy().is_none());
                 row.by_others += usize::from(is_of_other_policy || snapshots::cluster(snapshot).is_some());
             } else if !is_held && (object.has_failed() || object.failure().is_some()) {
@@ -260,6 +271,9 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
 
     for row in rows {
         row.backups.sort();
+        // The backups after an open loss lack the data.
+        row.good
+            .retain(|time| row.last_good.is_none_or(|last| *time <= last));
     }
 }
 
@@ -267,14 +281,19 @@ fn add_history(rows: &mut [PvcRow], history: &[&AnyObject], live: &LiveObjects) 
 fn add_held(row: &mut PvcRow, pvc: &ObjectName, index: &Index<'_>) {
     let policy = |name: &str| index.get(&ObjectName::new::<SnapshotPolicy>(Some(&row.namespace), name));
     let mut held = index.unusual_deletions_of(pvc);
-    held.retain(|backup| backup.state.is_held() && !backup.is_vanished);
+    held.retain(|backup| backup.state.is_held() && backup.standing.place != Place::Vanished);
     held.retain(|backup| backup.repository.iter().any(|key| key.name() == row.repository));
     held.retain(|backup| backup.policy == row.policy || backup.policy.as_deref().and_then(policy).is_none());
     row.held = held.iter().filter_map(|backup| backup.started_at).collect();
 
-    let regular = held.iter().filter(|backup| backup.is_regular);
+    let accepts = index.pvc_state(pvc).is_some_and(|pvc| pvc.accepts_inconsistency);
+    let good = held
+        .iter()
+        .filter(|backup| backup.standing.accepting_inconsistency(accepts).is_good());
+    row.good
+        .extend(good.clone().filter_map(|backup| backup.started_at));
     if row.last_good.is_none()
-        && let Some(newest) = regular.max_by_key(|backup| backup.started_at)
+        && let Some(newest) = good.max_by_key(|backup| backup.started_at)
     {
         (row.last_good, row.size_bytes) = (newest.started_at, Some(newest.size_bytes));
     }

@@ -18,7 +18,7 @@ fn last_scheduled<'a>(backups: impl Iterator<Item = &'a Snapshot>) -> Option<&'a
     backups.sort_by_key(|backup| snapshots::started(backup));
     backups
         .into_iter()
-        .rfind(|backup| snapshots::view_of(backup).is_ok_and(|view| was_scheduled(&view)))
+        .rfind(|backup| was_scheduled(&(*backup).into()))
 }
 
 /// The settings of a policy and its schedules, and a backup that the policy took.

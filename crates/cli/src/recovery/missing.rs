@@ -33,7 +33,7 @@ pub fn find(all: &[Snapshot], existing: &[PersistentVolumeClaim]) -> Vec<String>
     }
 
     histories.retain(|key, backups| {
-        snapshots::health(key, None, backups.iter().copied(), clock::now())
+        snapshots::health(key, None, backups.iter().copied(), &[], clock::now())
             .problem(Reason::PvcMissing)
             .is_some()
     });

@@ -10,7 +10,7 @@ use holdfast_cache::history::pvc_of_deleted;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::history::choice::{Doubt, DoubtKind, Run, choose, doubts};
-use holdfast_core::history::{Loss, PvcHistory, Request, State};
+use holdfast_core::history::{Grade, Loss, PvcHistory, Request};
 use holdfast_core::reasons::Reason;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -135,7 +135,11 @@ impl<'a> Step<'a> {
             }
         } else if let Some(loss) = self.last_earlier_loss().cloned() {
             self.action = Action::AskToOverwrite;
-            if loss.backup.started_at < self.choice.started()
+            if !loss.backup.standing.is_available_as(Grade::Partial) {
+                self.action = Action::Blocked(
+                    "The last backup with its earlier data was deleted. Undelete it, and repeat the command.",
+                );
+            } else if loss.backup.started_at < self.choice.started()
                 && let Some(lost) = self.history.entry(&loss.backup)
             {
                 self.choice.replace(lost, self.objects.records());
@@ -182,7 +186,10 @@ impl<'a> Step<'a> {
     pub fn decide(&mut self, run: &Run) {
         self.is_chosen = true;
         // The recovery of a policy needs the settings that only a Snapshot shows.
-        if run.values().any(|entry| entry.state != State::Available) {
+        if run
+            .values()
+            .any(|entry| !entry.backup.standing.is_available_as(Grade::Partial))
+        {
             self.action = Action::Blocked("You chose a deleted backup. Undelete it, and repeat the command.");
         } else if let Some(entry) = run.get(self.choice.pvc) {
             self.choice.replace(entry, self.objects.records());
@@ -299,7 +306,13 @@ impl<'a> Plan<'a> {
         for ((name, backups), history) in by_pvc.into_iter().zip(histories) {
             let pvc = objects.pvc(name);
             let key = ObjectKey::new(&objects.namespace, name);
-            let health = snapshots::health(&key, pvc, backups.iter().copied(), now);
+            let health = snapshots::health(
+                &key,
+                pvc,
+                backups.iter().copied(),
+                &objects.records().deleted_of(name),
+                now,
+            );
             let action = action(objects, &health);
             match choices.remove(name) {
                 Some(choice) => plan.steps.push(Step::new(objects, history, choice, action, at)),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::Result;
+use holdfast_api::hooks::Hooks;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::policy::{CopyMethod, PolicyIdentity, Retention};
 use holdfast_api::protection::{RecordedProtection, RecordedSchedule};
@@ -13,6 +14,7 @@ use holdfast_api::shared::{DeletionPolicy, RepositoryRef};
 use holdfast_api::verification::Verification;
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, SnapshotSchedule, manifest, names};
 use holdfast_cache::retention::{Facts, Input};
+use holdfast_cache::views::SnapshotView;
 use holdfast_core::schedule::zone_name;
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -150,10 +152,14 @@ pub fn find<'a>(restored: &[&Choice<'a>], objects: &'a NamespaceObjects) -> Vec<
 }
 
 /// The number of `backups` that the rules do not keep.
-pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item = &'a Snapshot>) -> usize {
-    let usable = backups.filter(|&backup| snapshots::is_restore_point(backup) && has_own_hostname(backup));
+pub fn count_pruned<'a>(
+    rules: Option<&Retention>,
+    backups: impl Iterator<Item = &'a Snapshot>,
+    pvcs: &[PersistentVolumeClaim],
+) -> usize {
+    let usable = backups.filter(|&backup| snapshots::is_available(backup) && has_own_hostname(backup));
     let views: Vec<_> = usable
-        .filter_map(|backup| snapshots::view_of(backup).ok().map(Arc::new))
+        .map(|backup| Arc::new(SnapshotView::from(backup)))
         .collect();
     let facts = Facts {
         rules,
@@ -164,7 +170,8 @@ pub fn count_pruned<'a>(rules: Option<&Retention>, backups: impl Iterator<Item =
         snapshots: views.clone(),
         ..Facts::default()
     };
-    Input::new(facts, |_| None, clock::now()).retain().prune.len()
+    let pvc = |name: &str| crate::backups::retention::pvc_state(pvcs, &views.first()?.key().namespace, name);
+    Input::new(facts, pvc, clock::now()).retain().prune.len()
 }
 
 /// The number of `all` backups of a namespace that the recorded policy of the `backups` would prune.
@@ -172,6 +179,7 @@ pub fn pruned_by<'a>(
     record: &RecordedProtection,
     backups: &BTreeMap<&str, &Snapshot>,
     all: impl Iterator<Item = &'a Snapshot>,
+    pvcs: &[PersistentVolumeClaim],
 ) -> usize {
     // All PVCs of the policy count, because a repeated command or a selector can add the others.
     let owners: BTreeSet<_> = backups.values().map(|backup| owner(backup)).collect();
@@ -180,7 +188,7 @@ pub fn pruned_by<'a>(
     match record.deletion_policy {
         Some(DeletionPolicy::Retain | DeletionPolicy::Orphan) => 0,
         Some(DeletionPolicy::Delete | DeletionPolicy::Unknown) | None => {
-            count_pruned(record.retention.as_ref(), history)
+            count_pruned(record.retention.as_ref(), history, pvcs)
         }
     }
 }
@@ -205,7 +213,7 @@ impl<'a> LostPolicy<'a> {
         if let Some(test) = &mut record.test {
             review::restrict(test, backups.keys().copied());
         }
-        let pruned = pruned_by(&record, &backups, objects.snapshots.iter());
+        let pruned = pruned_by(&record, &backups, objects.snapshots.iter(), &objects.pvcs);
 
         let lost = Self {
             schedules: missing_schedules(&record, existing, objects),
@@ -280,6 +288,14 @@ impl<'a> LostPolicy<'a> {
                 }
                 Setting::Tests => {}
             }
+        }
+
+        // An existing policy without the annotation has been accepted as it is.
+        if self.existing.is_none()
+            && policy.spec.hooks.is_none()
+            && let Some(hooks) = record.intended_hooks()
+        {
+            note_missing_hooks(&mut policy, &hooks);
         }
         policy
     }
@@ -379,6 +395,14 @@ impl<'a> LostPolicy<'a> {
             Setting::Pruning => Ok(format!("  {}\n", describe_retention(record))),
         }
     }
+}
+
+/// Gives a new policy an error until a user adds these recorded hooks or accepts their lack.
+pub fn note_missing_hooks(policy: &mut SnapshotPolicy, hooks: &Hooks) {
+    let text = serde_json::json!(hooks).to_string();
+    policy
+        .annotations_mut()
+        .insert(names::HOOKS_MISSING.to_owned(), text);
 }
 
 /// The recorded settings that are missing and need their own confirmation. `pruned` is as in [`LostPolicy`].

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use holdfast_api::shared::{LocalRef, PolicyRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
+use holdfast_cache::views::SnapshotView;
 use holdfast_core::command::Command;
 use holdfast_core::health::inconsistency_warning;
 use holdfast_core::reasons::Reason;
@@ -162,7 +163,7 @@ fn warn_if_database_changed(snapshot: &Snapshot) {
     let Some((pvc, file)) = snapshots::pvc(snapshot).zip(snapshots::changed_database(snapshot)) else {
         return;
     };
-    let record = snapshots::view_of(snapshot).ok().and_then(|it| it.provenance());
+    let record = SnapshotView::from(snapshot).provenance();
     if record.is_some_and(|record| record.inconsistency_accepted_on.is_some()) {
         return;
     }

@@ -126,7 +126,7 @@ impl Growth {
         let previous = earlier
             .iter()
             .filter(|backup| {
-                snapshots::is_restore_point(backup) && snapshots::pvc(backup) == pvc.metadata.name.as_deref()
+                snapshots::is_available(backup) && snapshots::pvc(backup) == pvc.metadata.name.as_deref()
             })
             .max_by_key(|backup| snapshots::started(backup));
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_api::Snapshot;
 use holdfast_core::deletion::RepositoryKey;
+use holdfast_core::history::Place;
 use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::backups::deletions::Deletion;
-use crate::backups::snapshots::is_restore_point;
 use crate::terminal::output::{Column, cell, fitted_table};
 use crate::terminal::style::{Style, bytes};
 
@@ -17,7 +17,7 @@ use crate::terminal::style::{Style, bytes};
 pub struct Loss {
     /// The cells of the table of [`render`].
     pub rows: Vec<[String; 8]>,
-    /// Set if a PVC loses all of its Snapshots.
+    /// Set if a PVC loses all of its good Snapshots.
     pub warning: Option<String>,
 }
 
@@ -39,14 +39,14 @@ impl Source {
     }
 }
 
-/// Finds for each PVC which snapshots will be deleted, and which of `snapshots` remain in the same repository.
+/// Finds for each PVC which snapshots will be deleted, and which good `snapshots` remain in the same repository.
 pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
     let uids: BTreeSet<&str> = deleted.iter().map(|deletion| deletion.uid.as_str()).collect();
     let mut remaining: BTreeMap<_, Vec<Deletion>> = BTreeMap::new();
     for snapshot in snapshots
         .iter()
-        .filter(|s| is_restore_point(s))
         .map(Deletion::of_snapshot)
+        .filter(|it| it.standing.is_good() && it.standing.place == Place::Available)
     {
         if !uids.contains(snapshot.uid.as_str()) {
             remaining.entry(Source::of(&snapshot)).or_default().push(snapshot);
@@ -82,7 +82,7 @@ pub fn loss(deleted: &[Deletion], snapshots: &[Snapshot]) -> Loss {
         .count();
     let warning = (emptied > 0).then(|| {
         format!(
-            "No backup remains for {emptied} of {} PVCs. This does not count other backups in the recycle \
+            "No good backup remains for {emptied} of {} PVCs. This does not count other backups in the recycle \
              bin, or those that the next repository scan will discover.",
             sources.len()
         )

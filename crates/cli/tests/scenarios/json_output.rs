@@ -104,6 +104,7 @@ fn pvc() -> PvcRow {
         backups: vec![TIME],
         failures: vec![TIME],
         held: vec![TIME],
+        good: Vec::new(),
         discovered: 0,
         by_others: 0,
     }

@@ -222,3 +222,70 @@ async fn lacking_backup_stays_vanished_in_the_bin_and_after_an_undelete() {
     switch_to(&env, "backups");
     env.ok("verify wiki").await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn mistyped_location_ends_no_entry_of_the_recycle_bin() {
+    for is_deleted_meanwhile in [false, true] {
+        let env = TestEnv::protected().await;
+        let bad = format!("snapshots/{}", back_up(&env, "bad").await);
+        if !is_deleted_meanwhile {
+            env.delete(&bad);
+            env.settle().await;
+        }
+
+        switch_to(&env, "backpus");
+        env.advance("1m").await;
+        if is_deleted_meanwhile {
+            env.delete(&bad);
+            env.settle().await;
+        }
+        switch_to(&env, "backups");
+        env.advance("2m").await;
+
+        assert_eq!(env.names("deletedsnapshots").len(), 1);
+        let rollback = env.run("rollback wiki --yes").await;
+        assert_eq!(rollback.assert_has("undelete").code, 4);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_entry_expires_until_a_location_has_connected() {
+    let env = TestEnv::protected().await;
+    env.delete("snapshotschedules/wiki");
+    let protection = json!({ "deletionProtection": { "recoveryWindow": "1h" } });
+    env.put(NAS, json!({ "spec": protection }));
+    env.advance("2m").await;
+    let bad = back_up(&env, "bad").await;
+    back_up(&env, "v2").await;
+    env.delete(&format!("snapshots/{bad}"));
+    env.settle().await;
+
+    env.set_fault(Op::Connect, Fault::Stall);
+    switch_to(&env, "backpus");
+    for _ in 0..3 {
+        env.advance("1h").await;
+    }
+    assert_eq!((env.names("deletedsnapshots").len(), stored(&env, "bad")), (1, 1));
+
+    switch_to(&env, "backups");
+    env.clear_faults();
+    for _ in 0..3 {
+        env.advance("1h").await;
+    }
+    assert_eq!((env.names("deletedsnapshots").len(), stored(&env, "bad")), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_backup_is_a_question_in_the_new_location() {
+    let env = TestEnv::protected().await;
+    let bad = back_up(&env, "bad").await;
+    env.delete(&format!("snapshots/{bad}"));
+    env.settle().await;
+
+    switch_to(&env, COPY);
+    env.advance("2m").await;
+
+    assert!(env.names("deletedsnapshots").is_empty());
+    let rollback = env.run("rollback wiki --yes").await;
+    assert_eq!(rollback.assert_has("a user deleted it").code, 4);
+}

@@ -137,18 +137,3 @@ async fn first_copy_of_an_old_repository_needs_no_advice() {
 
     assert!(!env.run("doctor").await.text.contains(ADVICE));
 }
-
-/// `docs/disaster-recovery.md#recover-from-manifests` says so.
-#[tokio::test(start_paused = true)]
-async fn populator_restores_a_deleted_backup_whose_recycle_bin_went_with_the_namespace() {
-    let env = TestEnv::protected().await;
-    env.set_files("data", &[("v2", 1 << 30)]);
-    env.ok("backup wiki").await;
-    env.delete(&format!("snapshots/{}", env.names("snapshots").pop().unwrap()));
-    env.advance("10m").await;
-    assert_eq!(env.names("deletedsnapshots").len(), 1);
-
-    apply_again(&env, json!({})).await;
-
-    assert!(env.files("data").contains_key("v2"));
-}

@@ -198,7 +198,9 @@ async fn removed_application_that_fills_the_quota_is_purged_by_its_policy() {
         // Deleting the object only hides the backup until a scan, for which `purge` waits.
         env.delete(&format!("snapshots/{discovered}"));
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;
-        follow_purge(&env, &advice).await.assert_has("No backup remains");
+        follow_purge(&env, &advice)
+            .await
+            .assert_has("No good backup remains");
         assert_backups_run(&env).await;
 
         assert_eq!(stored(&env), ["post"]);

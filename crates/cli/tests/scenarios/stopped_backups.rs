@@ -183,6 +183,25 @@ async fn protect_waits_for_the_record_and_yes_confirms_no_forged_setting() {
     let spec = env.get(POLICY)["spec"].take();
     assert!(spec["hooks"].is_null() && spec["retention"].is_null(), "{spec}");
     assert_ne!(spec["mover"]["privilegedMode"], true);
+    assert!(env.findings("").await.contains(&"Error HooksMissing".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_settings_do_not_drop_recorded_hooks_silently() {
+    let env = protected().await;
+    env.edit_backups(|backup| {
+        let hook = json!({ "podSelector": { "matchLabels": { "app": "wiki" } }, "command": ["dump"] });
+        let mut record: Value = serde_json::from_str(&backup.tags[PROTECTION_TAG]).unwrap();
+        record["hooks"] = json!({ "beforeSnapshot": [{ "workloadExec": hook }] });
+        backup.tags.insert(PROTECTION_TAG.to_owned(), record.to_string());
+    });
+    delete(&env, &[SCHEDULE, POLICY]).await;
+
+    env.ok("protect deployment/wiki --keep latest=9 --yes").await;
+
+    assert_eq!(env.findings("").await, ["Error HooksMissing"]);
+    follow(&env, "accept", &[]).await;
+    assert_eq!(env.findings("").await, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,13 +1,44 @@
 //! Reports a PVC that is missing, or whose [history](crate::history) has an open loss (`docs/design/health.md#problems`).
 
 use super::{Evidence, Facts, Health, Kind, Problem, SizeChange, covering, warning_at};
-use crate::history::{History, LossKind};
+use crate::history::{History, LossKind, is_retired};
+use crate::ids::SnapshotId;
 use crate::reasons::{Reason, Severity};
+use crate::recycle_bin::Need;
 use jiff::Timestamp;
+use std::collections::BTreeMap;
+
+impl Facts {
+    /// What the PVC's losses mean for its deleted backups. The absence of the PVC is a loss while it is reported.
+    #[must_use]
+    pub fn needs(&self, now: Timestamp) -> BTreeMap<SnapshotId, Need> {
+        let history = self.history(now);
+        let given_up = self.deleted.iter().filter(|backup| history.is_given_up(backup));
+        let mut lost: Vec<_> = history.losses().iter().map(|loss| &loss.backup).collect();
+
+        if self.volume.is_none() {
+            match self.backups.last().map(|newest| newest.started_at) {
+                newest @ Some(_) if !is_retired(newest, self.accepted_before) => {
+                    let all = self.backups.iter().chain(&self.deleted);
+                    lost.extend(all.max_by_key(|backup| backup.started_at));
+                }
+                Some(_) | None => lost.clear(),
+            }
+        }
+
+        let lost = lost.into_iter().map(|backup| (backup.id.clone(), Need::Lost));
+        given_up
+            .map(|backup| (backup.id.clone(), Need::GivenUp))
+            .chain(lost)
+            .collect()
+    }
+}
 
 /// Returns the last good backup, and at most one problem.
 pub(super) fn evaluate(facts: &Facts, now: Timestamp) -> Health {
-    let history = facts.history(now);
+    // The remedies for a missing PVC need a Snapshot, which also stores the acceptance.
+    let deleted = facts.volume.as_ref().map_or(&[][..], |_| &facts.deleted);
+    let history = facts.history_with(deleted, now);
     let newest = history.last_good();
     let all = history.backups().iter();
     let good = newest.and_then(|newest| all.chain([newest]).rfind(|it| it.is_good_for(newest)));

@@ -1,12 +1,13 @@
 //! Decides the health of one PVC: its last good backup and its open problems (`docs/design/health.md`).
 //!
-//! Statuses, metrics, alerts and the plugin present the result of [`evaluate`]. Nothing that deletes data reads it.
+//! Statuses, metrics, alerts and the plugin present the result of [`evaluate`]. The recycle bin holds the backups
+//! that its losses name.
 //!
 //! A loss ends when the data is back or a user accepts it, and stopped backups when they resume or are accepted. A
 //! failed or overdue backup ends with a later success, which for an overdue one must be good. An incomplete restore
 //! ends with a successful restore or a later backup. Damage ends when a later verification passes, or no Snapshot is
 //! `Vanished`. A changed database ends with a backup that has none, or when it is accepted. A backup is blocked while
-//! it waits for a user, or for longer than [`MAX_WAIT`].
+//! it waits for a user, or for longer than [`MAX_WAIT`]. Hooks are missing until they are added or that is accepted.
 
 mod loss;
 pub mod overdue;
@@ -41,6 +42,7 @@ crate::causes! {
         Late => BackupsOverdue,
         NoBackup => NoBackup,
         TestFailing => RestoreTestFailed,
+        HooksMissing => HooksMissing,
         Stopped => BackupsStopped,
         Inconsistent => DatabaseChanged,
     }
@@ -55,6 +57,8 @@ pub struct Facts {
     pub is_terminating: bool,
     /// The backups that can be restored, oldest first, without safety backups.
     pub backups: Vec<Backup>,
+    /// See [`history::Facts::deleted`].
+    pub deleted: Vec<Backup>,
     /// What retention has stored about the series of the newest backup.
     pub sizes: Sizes,
     /// The PVC may lack the data of the backups that started before this time.
@@ -75,9 +79,14 @@ impl Facts {
     /// The PVC's history at `now`.
     #[must_use]
     pub fn history(&self, now: Timestamp) -> History {
+        self.history_with(&self.deleted, now)
+    }
+
+    fn history_with(&self, deleted: &[Backup], now: Timestamp) -> History {
         let facts = history::Facts {
             volume: self.volume.clone(),
             backups: self.backups.clone(),
+            deleted: deleted.to_vec(),
             sizes: self.sizes.clone(),
             accepted_before: self.accepted_before,
         };
@@ -106,6 +115,8 @@ pub struct Protection {
     pub damage: Option<Evidence>,
     /// A restore test whose last run failed.
     pub failed_test: Option<Evidence>,
+    /// Hooks that a recovery left out of the policy, unless a user has accepted that.
+    pub missing_hooks: Option<Evidence>,
 }
 
 /// The times of a successful backup. Values are ordered by their start.
@@ -243,6 +254,9 @@ impl Problem {
             }
             (Kind::NoBackup, _) => format!("PVC {pvc} has no backup."),
             (Kind::TestFailing, _) => format!("The last restore test of PVC {pvc} failed."),
+            (Kind::HooksMissing, _) => format!(
+                "The policy of PVC {pvc} was recovered without its hooks, so new backups can be inconsistent or have an old dump."
+            ),
             (Kind::Stopped, Some(Reason::Suspended)) => {
                 format!("Backups of PVC {pvc} have been suspended since {since:.0}.")
             }
@@ -337,6 +351,7 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
         // The backups of a PVC that is gone fail and fall behind, which says nothing new.
         if let Some(volume) = &facts.volume {
             health.report(Kind::TestFailing, protection.failed_test.clone());
+            health.report(Kind::HooksMissing, protection.missing_hooks.clone());
             health.warn(Kind::Inconsistent, facts.changed_database.clone());
             check_attempts(&mut health, facts, protection, now);
             check_age(&mut health, facts, volume, protection, now);
@@ -363,7 +378,7 @@ fn check_attempts(health: &mut Health, facts: &Facts, protection: &Protection, n
     let doubtful = facts
         .backups
         .iter()
-        .rfind(|it| it.is_local() && it.flaw.is_some());
+        .rfind(|it| it.is_local() && !it.standing.is_good());
     let succeeded = protection.last_success.map(|success| success.started_at);
     let succeeded = succeeded.max(doubtful.map(|backup| backup.started_at));
     let failures = protection
@@ -406,7 +421,7 @@ fn check_age(health: &mut Health, facts: &Facts, volume: &Volume, protection: &P
 
     overdue::check(health, volume, protection, now);
     if let Some(late) = health.problems.iter_mut().find(|it| it.kind == Kind::Late) {
-        late.evidence.flaw = facts.backups.last().and_then(|newest| newest.flaw);
+        late.evidence.flaw = facts.backups.last().and_then(|newest| newest.standing.flaw);
     }
 
     let covered = protection.since.max(volume.created_at);

@@ -2,7 +2,7 @@
 //! (`docs/design/history.md#choosing-a-backup`).
 
 use super::pvc::is_requested;
-use super::{Entry, Flaw, LossKind, Origin, Provenance, PvcHistory, Request, State, runs};
+use super::{Entry, Flaw, LossKind, Origin, Place, Provenance, PvcHistory, Request, runs};
 use jiff::SignedDuration;
 use std::collections::BTreeMap;
 
@@ -54,7 +54,7 @@ pub enum DoubtKind {
     Inconsistent,
     /// It seems newer, but is dated in the future.
     Misdated,
-    /// It is newer, and in the recycle bin or on its way there.
+    /// It is newer, and was deleted.
     Deleted,
     /// It is newer, and no repository object can read it.
     Unreachable,
@@ -72,12 +72,12 @@ impl DoubtKind {
     /// Why a request passes over a backup that [`PvcHistory::newer_than`] returns.
     #[must_use]
     pub fn of_newer(entry: &Entry) -> Self {
-        match entry.state {
-            State::InBin | State::Terminating => Self::Deleted,
-            State::Unreachable(_) => Self::Unreachable,
-            State::Available if entry.backup.flaw == Some(Flaw::Misdated) => Self::Misdated,
-            State::Available if entry.origin() == Origin::OtherCluster => Self::OtherCluster,
-            State::Available => Self::OtherIdentity,
+        match entry.place() {
+            Place::InBin | Place::Terminating | Place::Deleted | Place::Deleting => Self::Deleted,
+            Place::Unreachable | Place::Vanished => Self::Unreachable,
+            Place::Available if entry.backup.standing.flaw == Some(Flaw::Misdated) => Self::Misdated,
+            Place::Available if entry.origin() == Origin::OtherCluster => Self::OtherCluster,
+            Place::Available => Self::OtherIdentity,
         }
     }
 
@@ -203,7 +203,7 @@ fn last_good<'a>(
     chosen: Option<&Entry>,
     request: &Request<'_>,
 ) -> Option<&'a Entry> {
-    let chosen = chosen.filter(|chosen| chosen.backup.flaw.is_some())?;
+    let chosen = chosen.filter(|chosen| chosen.backup.standing.flaw.is_some())?;
     let mut all = history.selectable(request).into_iter();
     all.rfind(|entry| entry.backup.is_good_for(&chosen.backup))
 }
@@ -242,7 +242,7 @@ fn other_writers<'a>(
 ) -> Vec<(DoubtKind, &'a Entry)> {
     let mut nearest = BTreeMap::new();
     for entry in history.entries.iter().filter(|entry| {
-        entry.state == State::Available
+        entry.place() == Place::Available
             && is_requested(entry, request)
             && !history.is_of_other_policy(entry, request)
     }) {
@@ -351,7 +351,7 @@ fn in_run<'a>(history: &'a PvcHistory, other: &Entry, request: &Request<'_>) -> 
     let copies = history.entries.iter().filter(|entry| {
         entry.run == other.run
             && is_requested(entry, request)
-            && (entry.state == State::Available || other.state != State::Available)
+            && (entry.place() == Place::Available || other.place() != Place::Available)
     });
     copies.min_by(|a, b| a.rank().cmp(&b.rank()))
 }

@@ -6,7 +6,7 @@
 
 pub mod choice;
 mod exempt;
-mod flaw;
+mod grade;
 mod lineages;
 mod origin;
 mod provenance;
@@ -15,10 +15,10 @@ mod record;
 mod runs;
 
 pub use exempt::Exemptions;
-pub use flaw::{Flaw, is_future};
+pub use grade::{Flaw, Grade, Place, Standing, is_future};
 pub use origin::Origin;
 pub use provenance::{Lineage, Provenance, Restored, is_uid};
-pub use pvc::{Entry, PvcHistory, Request, State};
+pub use pvc::{Entry, PvcHistory, Request};
 
 use crate::ids::SnapshotId;
 use crate::retention::shrink::SizeHistory;
@@ -26,7 +26,7 @@ use jiff::{SignedDuration, Timestamp};
 use lineages::{GivenUp, Grouped, LineageBackups};
 use std::collections::BTreeMap;
 
-/// A usable backup: one that can be restored, and is neither a safety backup nor of an application that restarted.
+/// A backup, as the history, health and the recycle bin see it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Backup {
     /// The name of the Snapshot.
@@ -46,8 +46,8 @@ pub struct Backup {
     pub provenance: Option<Provenance>,
     /// The operator has accepted by itself that the PVC's data is lost after this backup, as after a scale-in.
     pub is_loss_expected: bool,
-    /// `None` if the backup is good. A misdated backup has the time from which it counts in place of its own times.
-    pub flaw: Option<Flaw>,
+    /// A misdated backup has the time from which it counts in place of its own times.
+    pub standing: Standing,
 }
 
 impl Backup {
@@ -55,6 +55,12 @@ impl Backup {
     #[must_use]
     pub fn data_time(&self) -> Timestamp {
         self.data_time.unwrap_or(self.started_at)
+    }
+
+    /// The lineage that the backup records.
+    #[must_use]
+    pub fn lineage(&self) -> Option<&Lineage> {
+        self.provenance.as_ref()?.lineage.as_ref()
     }
 
     /// Whether this cluster took the backup in the PVC's namespace, or a policy there has adopted it.
@@ -90,12 +96,14 @@ impl Volume {
 pub type Sizes = BTreeMap<String, SizeHistory>;
 
 /// The inputs of a [`History`].
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Facts {
     /// `None` if the PVC does not exist, is being deleted or is unknown.
     pub volume: Option<Volume>,
-    /// In any order.
+    /// The available backups, in any order.
     pub backups: Vec<Backup>,
+    /// The backups that a user has deleted, and that are still stored. They count only if that reveals a loss.
+    pub deleted: Vec<Backup>,
     pub sizes: Sizes,
     /// A user has accepted that the PVC lacks the data of the backups that started before this time.
     pub accepted_before: Option<Timestamp>,
@@ -168,12 +176,31 @@ impl History {
     /// Evaluates the facts at `now`.
     #[must_use]
     pub fn new(facts: Facts, now: Timestamp) -> Self {
+        let with_deleted = (!facts.deleted.is_empty()).then(|| Self::of_all(facts.clone(), now));
+        let available = Self::of_all(
+            Facts {
+                deleted: Vec::new(),
+                ..facts
+            },
+            now,
+        );
+
+        let is_known = |loss: &Loss| available.losses.iter().any(|it| it.backup.id == loss.backup.id);
+        with_deleted
+            .filter(|all| !all.losses.iter().all(is_known))
+            .unwrap_or(available)
+    }
+
+    fn of_all(facts: Facts, now: Timestamp) -> Self {
         let Facts {
             volume,
             mut backups,
+            deleted,
             sizes,
             accepted_before,
         } = facts;
+
+        backups.extend(deleted);
 
         backups.sort_by(|a, b| (a.started_at, &a.id).cmp(&(b.started_at, &b.id)));
         let related = separate_foreign(&mut backups, volume.as_ref());
@@ -259,11 +286,7 @@ impl History {
     /// Whether a restore has replaced the data of `backup`, which need not be among the [backups](Self::backups).
     #[must_use]
     pub fn is_replaced(&self, backup: &Backup) -> bool {
-        let lineage = backup
-            .provenance
-            .as_ref()
-            .and_then(|record| record.lineage.as_ref());
-        let replaced_at = lineage.and_then(|lineage| self.replaced_at(&lineage.id));
+        let replaced_at = backup.lineage().and_then(|lineage| self.replaced_at(&lineage.id));
         let after_candidates = &self.backups[self.candidates().len()..];
 
         replaced_at.is_some_and(|time| backup.started_at < time)
@@ -288,6 +311,16 @@ impl History {
         self.backups
             .iter()
             .rfind(|backup| backup.started_at == restored.backup_started_at)
+    }
+
+    /// Whether a user has done without the data of `backup`, which need not be among the [backups](Self::backups).
+    #[must_use]
+    pub fn is_given_up(&self, backup: &Backup) -> bool {
+        let replaced_at = backup
+            .lineage()
+            .and_then(|it| self.given_up.by_lineage.get(&it.id).copied());
+        self.size_varies().is_some()
+            || Some(backup.started_at) < self.given_up.accepted_before.max(replaced_at)
     }
 
     /// Whether the PVC has returned to data that began before the lost data did.

@@ -2,30 +2,17 @@
 //! (`docs/design/history.md#terms`).
 
 use super::origin::drop_later_foreign;
-use super::{Backup, Flaw, History, Origin};
+use super::{Backup, Flaw, History, Origin, Place};
 use jiff::Timestamp;
 
-/// Whether a backup can be restored now.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum State {
-    /// The backup has a Snapshot, and a repository object can read it.
-    #[default]
-    Available,
-    /// The Snapshot is terminating, usually because its deletion is held.
-    Terminating,
-    /// The backup has a DeletedSnapshot.
-    InBin,
-    /// No repository object can read the backup. The message says how to reconnect its storage.
-    Unreachable(String),
-}
-
-/// A backup in a [`PvcHistory`]. Safety backups and those of a restarted application have no entry.
+/// A backup that [is in the history](super::Standing::is_in_history) of its PVC.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Entry {
-    /// Its name is that of the DeletedSnapshot if the state is [`State::InBin`].
+    /// Its name is that of the DeletedSnapshot if the place is [`Place::InBin`].
     pub backup: Backup,
     pub pvc: String,
-    pub state: State,
+    /// For an unreachable backup, how to reconnect its storage.
+    pub reconnection: String,
     /// The policy that manages the backup or has its identity, or else the one that took it. It need not exist.
     pub policy: String,
     /// The `username@hostname`.
@@ -59,10 +46,19 @@ impl Entry {
         self.backup.origin
     }
 
+    #[must_use]
+    pub fn place(&self) -> Place {
+        self.backup.standing.place
+    }
+
     /// The argument that names the backup in a command: `snapshot/NAME` or `deletedsnapshot/NAME`.
     #[must_use]
     pub fn argument(&self) -> String {
-        let prefix = if self.state == State::InBin { "deleted" } else { "" };
+        let prefix = if self.place() == Place::InBin {
+            "deleted"
+        } else {
+            ""
+        };
         format!("{prefix}snapshot/{}", self.backup.name)
     }
 
@@ -75,8 +71,8 @@ impl Entry {
     /// stored two copies, of which the later one counts.
     pub(super) fn rank(&self) -> impl Ord + use<'_> {
         (
-            self.state != State::Available,
-            (self.backup.flaw.is_some(), self.has_omissions),
+            self.place() != Place::Available,
+            (self.backup.standing.flaw.is_some(), self.has_omissions),
             !self.is_in_first_repository,
             &self.repository,
             std::cmp::Reverse(self.started_at()),
@@ -112,7 +108,7 @@ pub struct PvcHistory {
     pub entries: Vec<Entry>,
     /// The names of the policies that back up the PVC now.
     pub policies: Vec<String>,
-    /// The lineages and losses of the available backups.
+    /// The lineages and losses. A loss can name a deleted backup.
     pub data: History,
     /// The PVC exists, and the backups are those of another namespace, or of a cluster that still ran after its creation.
     pub is_of_other_volume: bool,
@@ -123,7 +119,7 @@ impl PvcHistory {
     #[must_use]
     pub fn entry(&self, backup: &Backup) -> Option<&Entry> {
         let mut all = self.entries.iter();
-        all.find(|entry| entry.state == State::Available && entry.backup.name == backup.name)
+        all.find(|entry| entry.place() == backup.standing.place && entry.backup.id == backup.id)
     }
 
     /// The backups that a request passes over if it takes `selected`, or (`None`) no backup, newest first
@@ -159,8 +155,8 @@ impl PvcHistory {
     pub fn selectable(&self, request: &Request<'_>) -> Vec<&Entry> {
         let mut all: Vec<_> = self.entries.iter().collect();
         all.retain(|entry| {
-            entry.state == State::Available
-                && entry.backup.flaw != Some(Flaw::Misdated)
+            entry.place() == Place::Available
+                && entry.backup.standing.flaw != Some(Flaw::Misdated)
                 && is_requested(entry, request)
                 && !self.is_of_other_policy(entry, request)
         });

@@ -194,6 +194,7 @@ reasons! {
         NoBackup: Error, NewBackup, "All backups of a PVC were deleted, or the PVC has none after a day and no SnapshotSchedule runs its policy. Undelete any backups that you need before you take a new one.";
         BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and stays `Ready`.";
+        HooksMissing: Error, Edit(Policy, "add spec.hooks"), "A policy was [recovered](../disaster-recovery.md#get-the-protection-back) without its hooks. It still backs up, but its backups can be inconsistent or have an old dump. Add the hooks, or run `kubectl holdfast accept policy/NAME`.";
         BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
         DatabaseChanged: Warning, NoCommand, "A database or a block device was in use while the PVC's newest backup read the live volume, or the backup lacks a database's log, so that backup may be inconsistent. [Back up a dump or a VolumeSnapshot](../database.md), keep the log in the backup, add hooks, or accept the warning.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no good backup for two scheduled runs and 15 minutes. A backup that may be inconsistent, or is dated in the future, does not count. Check the latest Snapshot.";
@@ -237,7 +238,7 @@ reasons! {
         Pruned: Normal, NoCommand, "The operator pruned the Snapshot, for retention or a history limit.";
         MovedToBin: Normal, NoCommand, "The backup is in the recycle bin, as a DeletedSnapshot, until its recovery window ends.";
         Undeleted: Normal, NoCommand, "The backup was returned from the recycle bin.";
-        ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a backup, or delete the last backup of a source. Undelete the backups, or run the approval command in the message.";
+        ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a backup, or delete a backup that nothing replaces. Undelete the backups, or run the approval command in the message.";
         HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions {scope}  # shows how to undelete the backups before they expire"]),
             "A source will lose more than half of its days of history when its backups in the recycle bin expire. If retention pruned them by mistake, correct the policy, and they return.";
         DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
@@ -292,7 +293,7 @@ reasons! {
         MaintainedElsewhere: Normal, NoCommand, "Another client owns maintenance and `ownership.takeoverPolicy` is Never, so Holdfast skips it. Ownership is checked again at each scheduled run.";
         TakeoverRequired: Error, inspect_first(&FIND_OTHER_CLIENTS, &ForceTakeover),
             "Another client owns maintenance, and either has not run it for two weeks or `takeoverPolicy` is PromptCondition. If that client is no longer in use, set `takeoverPolicy` to Force in the repository's `spec.maintenance`, or in your own Maintenance's `spec.ownership`.";
-        SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lost backups that Holdfast did not delete. The destination still has them.";
+        SourceSnapshotsMissing: Error, DecideReplication, "Replication is stopped, because the source lists fewer than half as many backups as the destination or, with `deleteExtra`, lost backups that Holdfast did not delete. The destination still has them.";
         DeleteExtraSkipped: Warning, NoCommand, "New data was replicated, but nothing was deleted from the destination. The message gives the cause.";
     }
     "Quota" {

@@ -150,8 +150,7 @@ fn history_of(candidates: &[&Candidate], wanted: &SnapshotQuery, cluster: &str) 
         bytes: candidate.size_bytes,
         origin: candidate.origin(wanted, cluster),
         provenance: candidate.provenance.clone(),
-        flaw: None,
-        is_loss_expected: false,
+        ..Backup::default()
     });
     History::of_listing(backups.collect())
 }

@@ -3,11 +3,13 @@
 //!
 //! Each rule keeps the newest snapshot of the N newest periods *that have one*, so an outage does not empty
 //! the history. The union of all rules is kept. Periods are UTC hours, days, ISO weeks, months and years, by
-//! snapshot end time. The rules are applied again to complete snapshots alone, so a partial snapshot never
-//! displaces one. Within a period, a good snapshot goes before a newer doubtful one.
+//! snapshot end time. The rules are applied again without each lower grade, so that no snapshot
+//! displaces one of a higher grade. Within a period, a good snapshot goes before a newer doubtful one.
 
+use crate::history::Standing;
 use crate::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp, civil::DateTime, tz::TimeZone};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// `spec.retention` of a SnapshotPolicy; an unset count keeps no snapshots.
@@ -100,10 +102,7 @@ pub struct Completed {
     pub ended_at: Timestamp,
     /// The pins and exemptions that keep the snapshot, whatever the rules say.
     pub kept_for: BTreeSet<KeepReason>,
-    /// The snapshot never displaces one without this flag, because it is incomplete or is a rollback's safety backup.
-    pub supplementary: bool,
-    /// The snapshot does not count as good (`docs/design/history.md#terms`).
-    pub doubtful: bool,
+    pub standing: Standing,
 }
 
 /// Why a snapshot is kept.
@@ -268,11 +267,12 @@ type Kept<'a> = BTreeMap<&'a str, BTreeSet<KeepReason>>;
 
 /// Selects the Snapshots to keep in a group, which must be sorted newest first.
 fn keep_in_group<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
-    let mut kept = apply_rules(group, policy);
-
-    let complete: Vec<&Completed> = group.iter().copied().filter(|s| !s.supplementary).collect();
-    if complete.len() < group.len() {
-        for (uid, why) in apply_rules(&complete, policy) {
+    let mut kept = Kept::new();
+    let grades: BTreeSet<_> = group.iter().map(|s| s.standing.grade).collect();
+    for lowest in grades {
+        let mut counted = group.to_vec();
+        counted.retain(|s| s.standing.grade >= lowest);
+        for (uid, why) in apply_rules(&counted, policy) {
             kept.entry(uid).or_default().extend(why);
         }
     }
@@ -342,8 +342,8 @@ fn best_of<'a>(snapshots: &[&'a Completed]) -> Option<&'a Completed> {
     let good = snapshots
         .iter()
         .copied()
-        .filter(|s| newest.doubtful && !s.doubtful);
-    good.min_by_key(|s| s.supplementary).or(Some(newest))
+        .filter(|s| newest.standing.flaw.is_some() && s.standing.flaw.is_none());
+    good.min_by_key(|s| Reverse(s.standing.grade)).or(Some(newest))
 }
 
 /// The [best](best_of) snapshot of each of the `wanted` newest periods. `period_of` identifies the period of a UTC time.

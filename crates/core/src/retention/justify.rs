@@ -81,8 +81,8 @@ pub fn justify(
     }
 }
 
-/// Returns each group's distinct kept IDs, newest first, at most [`LIMIT`]. Partial snapshots are included
-/// only if the group keeps no complete one.
+/// Returns each group's distinct kept IDs, newest first, at most [`LIMIT`]. Only the highest grade that the
+/// group keeps is included.
 #[must_use]
 pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String, Vec<SnapshotId>> {
     let by_uid: BTreeMap<&str, &Completed> = snapshots.iter().map(|s| (s.uid.as_str(), s)).collect();
@@ -91,18 +91,15 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
         .iter()
         .filter_map(|uid| by_uid.get(uid.as_str()).copied())
         .collect();
-    let complete: BTreeSet<&str> = kept
-        .iter()
-        .filter(|s| !s.supplementary)
-        .map(|s| s.group.as_str())
-        .collect();
+    let mut best = BTreeMap::new();
+    for snapshot in &kept {
+        let grade = best.entry(&snapshot.group).or_insert(snapshot.standing.grade);
+        *grade = snapshot.standing.grade.max(*grade);
+    }
 
     let mut seen = BTreeSet::new();
     let mut groups: BTreeMap<String, Vec<SnapshotId>> = BTreeMap::new();
-    for kept in kept
-        .into_iter()
-        .filter(|s| !s.supplementary || !complete.contains(s.group.as_str()))
-    {
+    for kept in kept.into_iter().filter(|s| s.standing.grade == best[&s.group]) {
         let ids = groups.entry(kept.group.clone()).or_default();
         if ids.len() < LIMIT && seen.insert((&kept.group, &kept.id)) {
             ids.push(kept.id.clone());
@@ -115,6 +112,7 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::{Grade, Standing};
     use crate::retention::{Keep, retain};
     use jiff::Timestamp;
 
@@ -143,12 +141,15 @@ mod tests {
 
     #[test]
     fn partial_snapshots_justify_only_without_complete_ones() {
-        let completed = |id: &str, supplementary| Completed {
+        let completed = |id: &str, grade| Completed {
             uid: format!("u-{id}"),
             id: id.into(),
             group: "g".to_owned(),
             ended_at: Timestamp::UNIX_EPOCH,
-            supplementary,
+            standing: Standing {
+                grade,
+                ..Standing::default()
+            },
             ..Completed::default()
         };
         let kept = |snapshots: &[Completed]| {
@@ -158,8 +159,14 @@ mod tests {
             };
             kept_ids(snapshots, &retained)["g"].clone()
         };
-        assert_eq!(kept(&[completed("p", true), completed("w", false)]), ["w"]);
-        assert_eq!(kept(&[completed("p", true), completed("q", true)]), ["p", "q"]);
+        assert_eq!(
+            kept(&[completed("p", Grade::Partial), completed("w", Grade::Complete)]),
+            ["w"]
+        );
+        assert_eq!(
+            kept(&[completed("p", Grade::Partial), completed("q", Grade::Partial)]),
+            ["p", "q"]
+        );
     }
 
     #[test]
@@ -220,7 +227,7 @@ mod tests {
             id: id.into(),
             group: group.to_owned(),
             ended_at: Timestamp::from_second(n).expect("time"),
-            supplementary: false,
+
             ..Completed::default()
         };
         let mut all: Vec<Completed> = (0..400).map(|n| snapshot(n, "big", format!("b{n}"))).collect();

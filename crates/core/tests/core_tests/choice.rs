@@ -2,7 +2,7 @@
 
 use holdfast_core::history::choice::{Choice, DoubtKind, choose};
 use holdfast_core::history::{
-    Backup, Entry, History, Lineage, Origin, Provenance, PvcHistory, Request, Restored, State,
+    Backup, Entry, History, Lineage, Origin, Place, Provenance, PvcHistory, Request, Restored,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -40,7 +40,7 @@ fn entry(pvc: &str, day: u8, policy: &str, policy_pvcs: usize) -> Entry {
 /// The history of a missing PVC, which these policies back up.
 fn history(pvc: &str, all: &[Entry], policies: &[&str]) -> PvcHistory {
     let entries: Vec<_> = all.iter().filter(|entry| entry.pvc == pvc).cloned().collect();
-    let available = entries.iter().filter(|entry| entry.state == State::Available);
+    let available = entries.iter().filter(|entry| entry.place() == Place::Available);
     PvcHistory {
         pvc: pvc.to_owned(),
         data: History::of_listing(available.map(|entry| entry.backup.clone()).collect()),
@@ -123,8 +123,8 @@ fn copy_in_a_second_repository_is_no_newer_backup() {
     all[1].run = all[0].run.clone();
     all[1].repository = "archive".to_owned();
 
-    for state in [State::Available, State::InBin] {
-        all[1].state = state;
+    for place in [Place::Available, Place::InBin] {
+        all[1].backup.standing.place = place;
         let choice = choose_by(&all, &["db"], None);
         assert_eq!(
             (names(choice.run.values()), choice.doubts.len()),
@@ -288,10 +288,10 @@ fn play(events: &[Event]) -> (Vec<Entry>, &'static str) {
                     .rfind(|entry| entry.cluster.is_none())
                     .map(|entry| entry.run.clone());
                 for entry in all.iter_mut().filter(|entry| Some(&entry.run) == newest.as_ref()) {
-                    entry.state = if matches!(event, Event::Delete) {
-                        State::InBin
+                    entry.backup.standing.place = if matches!(event, Event::Delete) {
+                        Place::InBin
                     } else {
-                        State::Unreachable(String::new())
+                        Place::Unreachable
                     };
                 }
             }
@@ -337,7 +337,7 @@ proptest! {
             }
 
             let Some(chosen) = choice.run.get(&history.pvc) else { continue };
-            prop_assert!(counts(&chosen) && chosen.state == State::Available);
+            prop_assert!(counts(&chosen) && chosen.place() == Place::Available);
             for loss in history.data.losses().iter().filter(|loss| loss.backup.started_at < chosen.started_at()) {
                 prop_assert!(named.iter().any(|entry| entry.backup == loss.backup));
             }

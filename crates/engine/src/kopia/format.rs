@@ -3,7 +3,7 @@
 use super::Connection;
 use super::command::{Access, Call};
 use crate::backend::object_lock::LockableBucket;
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, Location};
 use holdfast_protocol::work::KopiaFormat;
 use jiff::Timestamp;
 use std::time::Duration;
@@ -153,10 +153,24 @@ impl Connection {
         Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
     }
 
+    pub(super) fn stored_retention(&self) -> Result<Option<(String, u64)>, EngineError> {
+        if !matches!(self.at, Location::S3(_)) {
+            return Ok(None);
+        }
+        let stored = self.status("cannot read the Object Lock setting")?.blob_retention;
+        let seconds = Duration::from_nanos(stored.retention_period).as_secs();
+        let locks = |mode: &String| seconds > 0 && matches!(mode.as_str(), "GOVERNANCE" | "COMPLIANCE");
+        Ok(stored.retention_mode.filter(locks).map(|mode| (mode, seconds)))
+    }
+
     pub(super) fn lock_blobs(&self, timeout: Duration) -> Result<Option<Timestamp>, EngineError> {
         const CONTEXT: &str = "cannot extend the object locks";
 
-        let Some((mode, seconds)) = &self.settings.format.blob_retention else {
+        let retention = match self.settings.format.blob_retention.clone() {
+            None => self.stored_retention()?,
+            configured => configured,
+        };
+        let Some((mode, seconds)) = &retention else {
             return Ok(None);
         };
         let bucket = LockableBucket::verify(&self.at)?;

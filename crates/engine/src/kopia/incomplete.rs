@@ -10,6 +10,7 @@ use crate::{EngineError, SnapshotInfo};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::work::Abandoned;
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 const CONTEXT: &str = "cannot delete incomplete backups";
 
@@ -39,14 +40,11 @@ impl Connection {
         let listed = self.session.run_checked(&call)?;
         let rows: Vec<Value> = output::parse(CONTEXT, &listed.stdout)?;
 
-        let backups = output::manifests(CONTEXT, &listed.stdout, &listed.stderr)?.listing;
-        let named = metadata::named_by(&backups.snapshots);
-        // An unreadable backup may need any metadata.
-        let is_needed = |info: &SnapshotInfo| {
-            info.tags.contains_key(metadata::TAG_OWNER)
-                && (!backups.unreadable.is_empty()
-                    || info.root.as_ref().is_some_and(|root| named.contains(root)))
-        };
+        let all = output::manifests(CONTEXT, &listed.stdout, &listed.stderr)?;
+        let unneeded = all.unneeded_metadata(&BTreeSet::new());
+        let unneeded: BTreeSet<_> = unneeded.iter().map(|(info, _)| &info.id).collect();
+        let is_needed =
+            |info: &SnapshotInfo| info.tags.contains_key(metadata::TAG_OWNER) && !unneeded.contains(&info.id);
 
         let ids: Vec<SnapshotId> = rows
             .into_iter()

@@ -830,6 +830,10 @@ impl Repository for Connection {
         self.set_parameters()
     }
 
+    fn stored_locks(&self) -> Result<Option<(String, u64)>, EngineError> {
+        self.stored_retention()
+    }
+
     fn extend_locks(&self, timeout: std::time::Duration) -> Result<Option<Timestamp>, EngineError> {
         self.lock_blobs(timeout)
     }

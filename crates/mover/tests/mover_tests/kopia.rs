@@ -116,6 +116,7 @@ fn creates_backs_up_and_deletes() {
         expiring: Some(Expiring::default()),
         parameters_refused: None,
         protected_until: None,
+        blob_retention: None,
         index_blobs: Some(1),
         fingerprint: fixture.run(Operation::Probe).fingerprint(),
     };
@@ -201,6 +202,7 @@ fn bootstrap_survives_parameter_and_policy_errors() {
         expiring: None,
         parameters_refused: Some(why),
         protected_until: None,
+        blob_retention: None,
         index_blobs: _,
         // The next probe retries the parameters.
         fingerprint: None,

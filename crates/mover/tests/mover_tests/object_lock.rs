@@ -160,6 +160,57 @@ fn backup_survives_stolen_credentials(server: SocketAddr) {
 }
 
 #[test]
+#[ignore = "needs kopia, weed"]
+fn kopia_locks_are_extended_as_the_repository_stores_them() {
+    let server = Seaweed::start(SECRET);
+    let mut bucket = LockedBucket::new(server.address);
+    bucket.connect(true);
+    let connect = |kopia| match &bucket
+        .run(Operation::Bootstrap { create: false }, kopia)
+        .outcome()
+        .result
+    {
+        OperationResult::Bootstrapped {
+            blob_retention,
+            protected_until,
+            parameters_refused: None,
+            ..
+        } => (blob_retention.clone(), *protected_until),
+        other => panic!("{other:?}"),
+    };
+    let extend = Some(KopiaFormat {
+        extend_locks_seconds: Some(300),
+        ..KopiaFormat::default()
+    });
+    assert_eq!(connect(extend.clone()), (None, None));
+
+    bucket.back_up("before-locks").taken();
+    let stored = Some(("COMPLIANCE".to_owned(), 48 * 3600));
+    connect(Some(KopiaFormat {
+        blob_retention: stored.clone(),
+        ..KopiaFormat::default()
+    }));
+    let fingerprint = bucket.run(Operation::Probe, None).fingerprint().unwrap();
+    assert_eq!(connect(None), (stored.clone(), None));
+
+    let (reported, until) = connect(extend);
+
+    assert_eq!(reported, stored);
+    assert_eq!(
+        until
+            .unwrap()
+            .duration_since(Timestamp::now() - SignedDuration::from_mins(1))
+            .as_hours(),
+        48
+    );
+    bucket.client.assert_data_is_locked("COMPLIANCE", until.unwrap());
+    assert_eq!(
+        bucket.run(Operation::Probe, None).fingerprint().unwrap(),
+        fingerprint
+    );
+}
+
+#[test]
 #[ignore = "slow, needs kopia, weed"]
 fn kopia_governance_locks_can_be_disabled() {
     let server = Seaweed::start(SECRET);

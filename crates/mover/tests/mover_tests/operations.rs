@@ -42,6 +42,7 @@ fn bootstrap_creates_once_then_connects() {
         expiring: Some(Expiring::default()),
         parameters_refused: None,
         protected_until: None,
+        blob_retention: None,
         index_blobs: None,
         fingerprint: first.fingerprint(),
     };
@@ -55,6 +56,7 @@ fn bootstrap_creates_once_then_connects() {
         expiring: Some(Expiring::default()),
         parameters_refused: None,
         protected_until: None,
+        blob_retention: None,
         index_blobs: None,
         fingerprint: first.fingerprint(),
     };

@@ -1,5 +1,6 @@
 //! Tests copying a repository with the real kopia.
 
+use crate::kopia::{connect, kopia};
 use crate::privileged::walk;
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run, batch, member, source};
@@ -31,17 +32,30 @@ fn run_with(fixture: &Fixture, change: impl FnOnce(&mut Replication)) -> Run {
         times: false,
         must_exist: false,
         delete_extra: None,
+        stopped: false,
+        approved: None,
     };
     change(&mut request);
     fixture.run(Operation::Replicate(Box::new(request)))
 }
 
 pub fn replicate(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Replicated {
-    let run = run(fixture, delete_extra);
+    replicate_with(fixture, |request| request.delete_extra = delete_extra)
+}
+
+fn replicate_with(fixture: &Fixture, change: impl FnOnce(&mut Replication)) -> Replicated {
+    let run = run_with(fixture, change);
     let OperationResult::Replicated(result) = &run.outcome().result else {
         panic!("{}", run.message)
     };
     result.clone()
+}
+
+fn approve(fixture: &Fixture, delete_extra: Option<DeleteExtra>, token: &str) -> Replicated {
+    replicate_with(fixture, |request| {
+        request.delete_extra = delete_extra;
+        request.approved = Some(token.to_owned());
+    })
 }
 
 fn write(fixture: &Fixture, name: &str) {
@@ -113,15 +127,11 @@ fn hold_deletion(fixture: &Fixture, taken: &TakenSnapshot) -> String {
     let before = files(fixture, "copy");
     assert_eq!(fixture.run(batch(vec![member(taken)])).result_codes(), "D");
 
-    let rules = DeleteExtra {
-        approved: Some("stale".to_owned()),
-        ..DeleteExtra::default()
-    };
     let Replicated::Missing {
         count: 1,
         first,
         token,
-    } = replicate(fixture, Some(rules))
+    } = approve(fixture, Some(DeleteExtra::default()), "stale")
     else {
         panic!("the deletion was replicated")
     };
@@ -152,16 +162,95 @@ fn kopia_unexplained_deletion_leaves_the_copy_unchanged() {
 #[ignore = "slow, needs kopia"]
 fn kopia_approved_deletion_reaches_the_copy() {
     let (fixture, taken) = with_backup();
-    let approved = DeleteExtra {
-        approved: Some(hold_deletion(&fixture, &taken)),
-        ..DeleteExtra::default()
-    };
+    let token = hold_deletion(&fixture, &taken);
 
-    let result = replicate(&fixture, Some(approved));
+    let result = approve(&fixture, Some(DeleteExtra::default()), &token);
     assert!(
         matches!(result, Replicated::Copied { deleted: 1, .. }),
         "{result:?}"
     );
+}
+
+/// Deletes backups from the source as another tool would.
+fn delete_with_kopia(fixture: &Fixture, taken: &[TakenSnapshot]) {
+    let ids: Vec<_> = taken.iter().map(|taken| taken.snapshot_id.to_string()).collect();
+    let mut arguments = vec!["snapshot", "delete", "--delete"];
+    arguments.extend(ids.iter().map(String::as_str));
+    connect(fixture);
+    kopia(fixture, &arguments);
+}
+
+#[track_caller]
+fn assert_copied(result: &Replicated) {
+    assert!(matches!(result, Replicated::Copied { .. }), "{result:?}");
+}
+
+/// Returns the approval token.
+#[track_caller]
+fn assert_missing(result: Replicated, expected: u64) -> String {
+    match result {
+        Replicated::Missing { count, token, .. } if count == expected => token,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_wipe_reaches_the_copy_only_with_its_own_approval() {
+    let (fixture, taken) = with_backup();
+    replicate(&fixture, None);
+    let before = files(&fixture, "copy");
+    delete_with_kopia(&fixture, std::slice::from_ref(&taken));
+
+    let token = assert_missing(replicate(&fixture, None), 1);
+
+    // New backups outnumber the lost ones, but do not replace them.
+    let later = fixture.back_up(1..3);
+    let again = replicate_with(&fixture, |request| request.stopped = true);
+    assert_eq!(assert_missing(again, 1), token);
+    assert_eq!(files(&fixture, "copy"), before);
+    assert_copy_restores(&fixture, &taken);
+
+    assert_copied(&replicate_with(&fixture, |request| {
+        (request.stopped, request.approved) = (true, Some(token.clone()));
+    }));
+    delete_with_kopia(&fixture, &later);
+    assert_missing(approve(&fixture, None, &token), 2);
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_prunes_of_other_tools_pass_unless_less_than_half_remains() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    assert_copied(&replicate(&fixture, None));
+    assert_copied(&replicate(&fixture, None));
+    let first = fixture.back_up(0..2);
+    replicate(&fixture, None);
+
+    // Retention can replace every backup between two runs.
+    let taken = fixture.back_up(2..8);
+    delete_with_kopia(&fixture, &first);
+    assert_copied(&replicate(&fixture, None));
+
+    delete_with_kopia(&fixture, &taken[..3]);
+    assert_copied(&replicate(&fixture, None));
+    delete_with_kopia(&fixture, &taken[3..5]);
+    assert_missing(replicate(&fixture, None), 2);
+
+    fs::remove_dir_all(fixture.path("copy")).unwrap();
+    assert_copied(&replicate_with(&fixture, |request| request.stopped = true));
+}
+
+#[test]
+#[ignore = "slow, needs kopia"]
+fn kopia_snapshot_with_the_tags_of_an_older_backup_does_not_explain_its_loss() {
+    let (fixture, taken) = with_backup();
+    fixture.back_up(1..2);
+    replicate(&fixture, None);
+    delete_with_kopia(&fixture, &[taken]);
+    fixture.back_up(0..1);
+
+    assert_missing(replicate(&fixture, Some(DeleteExtra::default())), 1);
 }
 
 #[test]

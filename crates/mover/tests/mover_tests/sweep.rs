@@ -188,6 +188,8 @@ impl Stored {
             times: false,
             must_exist: false,
             delete_extra: None,
+            stopped: false,
+            approved: None,
         })))
     }
 }

@@ -4,6 +4,7 @@
 use crate::cache::Term;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Context;
+use holdfast_core::history::Place;
 use holdfast_protocol::work::{KnownSnapshots, SourceId};
 use jiff::SignedDuration;
 use std::cmp::Reverse;
@@ -27,7 +28,7 @@ pub(super) fn snapshots(
     earlier.retain(|snapshot| {
         snapshot.recorded_unique_id() == repository.unique_id()
             && snapshot.metadata.deletion_timestamp.is_none()
-            && !snapshot.is_vanished()
+            && snapshot.place() != Place::Vanished
     });
     earlier.sort_by_key(|snapshot| Reverse(snapshot.started_at()));
 

@@ -3,9 +3,10 @@
 use super::observe::BackupInputs;
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
+use holdfast_api::hooks::Hooks;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::protection::{
-    Manager, RecordedProtection, RecordedSchedule, RecordedTest, SCHEDULES_LIMIT,
+    HOOKS, Manager, RecordedProtection, RecordedSchedule, RecordedTest, SCHEDULES_LIMIT,
 };
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::verification::Verification;
@@ -68,7 +69,8 @@ pub fn record(cache: &Cache, inputs: &BackupInputs) -> Option<RecordedProtection
         unverified: spec.verification == Some(Verification::default()),
         copy_method: spec.copy_method,
         user: user(spec.mover.as_ref(), &inputs.mover),
-        hooks: spec.hooks.clone(),
+        // The next recovery must ask about the hooks that this one left out.
+        hooks: policy.intended_hooks().filter(|hooks| *hooks != Hooks::default()),
         test: restore_test(cache, policy),
         unrecorded: unrecorded_fields(policy),
         truncated,
@@ -88,6 +90,9 @@ fn unrecorded_fields(policy: &SnapshotPolicy) -> Vec<String> {
 
     if policy.spec.sources.iter().any(|source| !source.read_only) {
         paths.push("sources.readOnly".to_owned());
+    }
+    if policy.missing_hooks() == Some(Hooks::default()) {
+        paths.push(HOOKS.to_owned());
     }
     paths
 }

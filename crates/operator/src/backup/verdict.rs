@@ -16,6 +16,7 @@ use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::command::Command;
 use holdfast_core::deletion::breaker;
+use holdfast_core::history::Standing;
 use holdfast_core::retention::{Completed, Keep};
 use holdfast_core::units;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
@@ -192,7 +193,7 @@ impl Facts<'_> {
             .filter(|view| view.unmanaged().is_some())
             .collect();
         views.sort_by_key(|view| view.started_at());
-        let is_good = |it: &SnapshotView| it.is_usable() && !it.is_partial() && it.flaw(self.now).is_none();
+        let is_good = |it: &SnapshotView| it.standing(None) == Standing::default();
         let good = views.iter().enumerate().filter(|(_, view)| is_good(view));
         let last_good: BTreeMap<_, _> = good.map(|(index, view)| (view.pvc(), index)).collect();
 

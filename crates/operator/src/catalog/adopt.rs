@@ -8,6 +8,7 @@
 use super::adopted;
 use super::index::{Ambiguities, Protection};
 use crate::cache::Cache;
+use crate::cache::health::PvcState;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{Facts, Input};
 use crate::cache::views::{RepositoryView, SnapshotView};
@@ -37,6 +38,8 @@ pub struct AdoptingPolicy {
     pub source: SourceId,
     /// The policy's existing Snapshots.
     pub snapshots: Arc<[Arc<SnapshotView>]>,
+    /// The PVC of the source, whose acceptances retention considers.
+    pub pvc: Option<Arc<PvcState>>,
 }
 
 impl AdoptingPolicy {
@@ -72,12 +75,14 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
             let policy = Arc::clone(&target.policy);
             let key = ObjectKey::of(policy.as_ref());
             let source = crate::identity::source(cache, &key, &target)?;
+            let pvc = cache.pvc(&ObjectKey::new(&key.namespace, target.pvc_name()));
             let snapshots = decoded
                 .entry(key)
                 .or_insert_with_key(|key| Arc::from(cache.snapshots_of_policy(key)));
             Some(AdoptingPolicy {
                 source,
                 snapshots: Arc::clone(snapshots),
+                pvc,
                 policy,
             })
         })
@@ -365,6 +370,7 @@ fn deleted_under_policy(
     match entry.filter(|entry| !entry.is_amendment()) {
         Some(entry) if entry.binned == Some(Cause::External) => true,
         Some(entry) => entry.policy_uid.is_some() && entry.policy_uid.as_deref() == adopter.uid(),
+        None if entry.is_some_and(Entry::is_deleted) => true,
         None => origin == Origin::ThisCluster && taken_since(adopter, listed) && !listed.metadata.safety,
     }
 }
@@ -392,7 +398,8 @@ fn pruned_immediately(
             .snapshots
             .push(Arc::new(adopted::view(inputs.repository, adoptee, inputs.now)));
     }
-    let pruned: BTreeSet<_> = Input::new(facts, |_| None, inputs.now)
+    // Only the adoptees' result is used, so the policy's other sources need not have the right PVC.
+    let pruned: BTreeSet<_> = Input::new(facts, |_| adopter.pvc.clone(), inputs.now)
         .retain()
         .prune
         .into_iter()

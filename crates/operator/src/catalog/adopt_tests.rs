@@ -3,6 +3,7 @@
 use super::adopt::{AdoptingPolicy, Inputs, PauseReason};
 use super::plan::{CatalogPlan, Limits, Scan, plan};
 use super::{adopted, discovered, policy_status};
+use crate::cache::health::PvcState;
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention;
 use crate::cache::views::{RepositoryView, SnapshotView};
@@ -78,6 +79,7 @@ fn adopter(edit: impl FnOnce(&mut Value)) -> AdoptingPolicy {
         source: crate::identity::source_of(&named, &policy),
         policy: Arc::new(policy),
         snapshots: Arc::default(),
+        pvc: None,
     }
 }
 
@@ -597,6 +599,21 @@ fn partial_snapshot_does_not_displace_a_complete_one() {
     let keeps_one = adopter(|p| p["spec"]["retention"] = json!({ "keepLatest": 1 }));
     let listing = [newest, listed("whole", 3), listed("older", 4)];
     assert_eq!(adopts(&listing, vec![keeps_one]), ["lacks-files", "whole"]);
+}
+
+#[test]
+fn torn_snapshot_displaces_a_good_one_only_if_the_pvc_accepts_it() {
+    let mut listing = [listed("torn", 2), listed("good", 3)];
+    listing[0].metadata.changed_database = Some("db".to_owned());
+
+    for (accepts_inconsistency, expected) in [(false, &["torn", "good"][..]), (true, &["torn"])] {
+        let mut keeps_one = adopter(|p| p["spec"]["retention"] = json!({ "keepLatest": 1 }));
+        keeps_one.pvc = Some(Arc::new(PvcState {
+            accepts_inconsistency,
+            ..PvcState::of(&Default::default())
+        }));
+        assert_eq!(adopts(&listing, vec![keeps_one]), expected);
+    }
 }
 
 #[test]

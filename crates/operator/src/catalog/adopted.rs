@@ -17,6 +17,7 @@ use holdfast_core::jobs::job_name;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::SnapshotId;
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::ObjectMeta;
 use serde_json::Value;
 
@@ -76,6 +77,7 @@ pub fn view(repository: &RepositoryView, adoptee: &Adoptee<'_>, now: Timestamp) 
     SnapshotView {
         metadata: ObjectMeta {
             uid: Some(uid(&adoptee.listed.snapshot_id)),
+            creation_timestamp: Some(Time(now)),
             ..object.metadata
         },
         spec: SnapshotSpecView {
@@ -129,12 +131,16 @@ pub fn status(
          same source.",
         ObjectKey::of(adoptee.policy.as_ref())
     );
-    discovered::ready_patch(
+    let mut patch = discovered::ready_patch(
         status,
-        adoptee.listed,
+        listed,
         Reason::SnapshotsAdopted,
         &message,
         generation,
         now,
-    )
+    );
+    if adoptee.journal_entry.is_deleted() {
+        patch["discovered"]["deleted"] = true.into();
+    }
+    patch
 }

@@ -12,6 +12,7 @@ use crate::repository_state::journal::{fingerprint, fingerprint_of, stricter};
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{DeletedSnapshot, conditions, names};
+use holdfast_core::history::Place;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use holdfast_protocol::work::SourceId;
@@ -225,7 +226,10 @@ impl<'a> Index<'a> {
             let by_label = self.successors.entry(discovered::label(id));
             by_label.or_insert_with(|| Arc::clone(view));
             self.successors.insert(id.to_string(), Arc::clone(view));
-            if view.recorded_unique_id().is_some() && self.listed.contains(id) && view.is_vanished() {
+            if view.recorded_unique_id().is_some()
+                && self.listed.contains(id)
+                && view.place() == Place::Vanished
+            {
                 self.relisted.push(Arc::clone(view));
             }
         } else if active {

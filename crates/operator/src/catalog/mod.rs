@@ -12,6 +12,7 @@ mod adopted;
 mod apply;
 pub mod config_map;
 mod discovered;
+mod failed;
 pub mod incomplete;
 mod index;
 mod migrated;
@@ -107,6 +108,8 @@ async fn synchronize(
         reappeared::retain(ctx, view, &reappeared, &adopters).await?;
         journal = Journal::load(ctx, view).await?;
     }
+
+    let listing = &*failed::mark(ctx, unique_id, listing, &snapshots, &journal.entries).await?;
 
     let scan = Scan {
         repository: view,

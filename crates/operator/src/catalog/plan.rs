@@ -9,6 +9,7 @@ use super::adopt::{self, Adoptee, CascadeStage, PolicyReport};
 use super::index::Index;
 use super::{discovered, pin_sync};
 use crate::cache::keys::ObjectKey;
+use crate::cache::standing;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::repository_state::snapshot_status::{pin_is_older_than, pin_result_lost_at};
 use holdfast_api::policy::SourceSizes;
@@ -113,7 +114,7 @@ fn essential(of_source: &[&ListedSnapshot]) -> Vec<SnapshotId> {
 pub(super) fn history_of(of_source: &[&ListedSnapshot]) -> History {
     let usable = of_source
         .iter()
-        .filter(|listed| pvc_of(listed).is_some() && listed.metadata.is_regular());
+        .filter(|listed| pvc_of(listed).is_some() && standing::of_listed(listed).is_in_history());
     let backups = usable.map(|listed| Backup {
         id: listed.snapshot_id.clone(),
         started_at: listed.start_time,
@@ -121,6 +122,7 @@ pub(super) fn history_of(of_source: &[&ListedSnapshot]) -> History {
         data_time: listed.metadata.data_time,
         bytes: listed.size_bytes,
         provenance: listed.metadata.provenance.as_deref().and_then(Provenance::parse),
+        standing: standing::of_listed(listed),
         ..Backup::default()
     });
     History::of_listing(backups.collect())
@@ -177,6 +179,8 @@ pub struct Leftover {
     pub pin: bool,
     /// `status.discovered.retained`.
     pub retained: bool,
+    /// `status.discovered.deleted`.
+    pub deleted: bool,
     /// `status.discovered.declinedBy`.
     pub declined_by: Option<String>,
     /// `status.discovered.sizes`.
@@ -196,6 +200,7 @@ impl Leftover {
         Self {
             pin: listed.pin_is_ours || entry.as_ref().is_some_and(|entry| entry.pinned),
             sizes: entry.as_ref().and_then(|entry| entry.sizes.clone()),
+            deleted: entry.as_ref().is_some_and(|entry| entry.is_deleted()),
             retained: inputs.incomplete
                 || is_retained_by_policy
                 || entry.is_some_and(|entry| entry.policy != DeletionPolicy::Delete),
@@ -341,7 +346,10 @@ impl<'a> CatalogPlan<'a> {
                 // The scan of another object for the same storage sees other policies, so a decision is never cleared.
                 let is_declined =
                     leftover.declined_by.is_some() && leftover.declined_by != recorded.declined_by;
-                if is_declined || leftover.retained != recorded.retained {
+                if is_declined
+                    || leftover.retained != recorded.retained
+                    || leftover.deleted != recorded.deleted
+                {
                     self.outdated.push((Arc::clone(view), leftover.clone()));
                 }
             }

@@ -146,7 +146,7 @@ fn is_retired(cache: &Cache, view: &SnapshotView, repository: &RepositoryView) -
         && let Some(&accepted) = health.accepted_losses.get(&pvc.to_string())
     {
         // The answer does not depend on the current time.
-        let mut facts = facts(None, &cache.newest_and_accepting(&pvc), accepted);
+        let mut facts = facts(None, &cache.newest_and_accepting(&pvc), [], accepted);
         facts.accepted_before = Some(accepted);
         return facts.history(accepted).is_retired();
     }

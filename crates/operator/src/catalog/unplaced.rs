@@ -2,6 +2,7 @@
 //! name the namespace that has the Snapshots (`docs/design/recovery.md`).
 
 use super::plan::{Scan, history_of, pvc_of};
+use crate::cache::standing;
 use crate::repository_state::status::size_of_json;
 use holdfast_api::catalog::{CatalogStatus, UnplacedNamespace, UnplacedOmitted, UnplacedPvc};
 use holdfast_api::protection::RecordedProtection;
@@ -38,7 +39,8 @@ pub fn find<'a>(
         .collect();
 
     let mut best_first: Vec<_> = scan.listing.iter().collect();
-    best_first.sort_by_key(|listed| Reverse((listed.metadata.is_regular(), listed.start_time)));
+    best_first
+        .sort_by_key(|listed| Reverse((standing::of_listed(listed).is_in_history(), listed.start_time)));
     let mut found = BTreeMap::<_, Unplaced<'_>>::new();
     for listed in best_first {
         let (namespace, policy) = match (objects.get(&listed.snapshot_id), repository_namespace) {

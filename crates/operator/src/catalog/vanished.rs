@@ -12,6 +12,7 @@ use crate::repository_state::snapshot_status::{VanishedEvent, mark_vanished, pin
 use futures::{StreamExt, stream};
 use holdfast_api::conditions;
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_runtime::tasks::CONCURRENCY;
@@ -61,7 +62,7 @@ fn must_be_listed(view: &SnapshotView, scan: &Scan<'_>) -> bool {
     view.metadata.deletion_timestamp.is_none()
         && view.phase() == Some(SnapshotPhase::Succeeded)
         && !is_discovered(view)
-        && !view.is_vanished()
+        && view.place() != Place::Vanished
         && pin_is_older_than(view, scan.started)
         && view.recorded_unique_id() == Some(scan.unique_id)
         && recorded_at(view).is_some_and(|time| match move_after(view, scan.repository) {

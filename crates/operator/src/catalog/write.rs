@@ -99,6 +99,7 @@ pub async fn update_leftover(ctx: &Context, object: &SnapshotView, leftover: &Le
 
 fn add_leftover(status: &mut Value, leftover: &Leftover) {
     status["discovered"]["retained"] = json!(leftover.retained.then_some(true));
+    status["discovered"]["deleted"] = json!(leftover.deleted.then_some(true));
     status["discovered"]["sizes"] = json!(leftover.sizes);
     if let Some(uid) = &leftover.declined_by {
         status["discovered"]["declinedBy"] = json!(uid);

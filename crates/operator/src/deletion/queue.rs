@@ -340,7 +340,7 @@ fn still_expired(
 
     let moved = repositories
         .get(&expired.repository)
-        .is_some_and(|view| binned::storage_id(view) != entry.spec.snapshot.storage);
+        .is_some_and(|view| binned::configured_storage_id(view) != entry.spec.snapshot.storage);
     let started = jobs
         .iter()
         .any(|job| job.may_have_started() && job.members.contains(uid));

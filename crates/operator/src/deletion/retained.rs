@@ -6,18 +6,20 @@
 
 use super::member::Member;
 use super::member_status::StatusUpdate;
-use super::{RETRY_DELAY, Reconciler};
+use super::{RETRY_DELAY, Reconciler, trail};
 use crate::cache::CachedNamespace;
 use crate::cache::keys::QueueKey;
 use crate::context::Error;
+use crate::recycle_bin::{Action, enters_bin};
 use crate::repository_state::journal::{self, Entry, NewEntry, WRITE_FAILED, WriteReport};
 use crate::repository_state::lease::DeletionLease;
 use crate::repository_state::{prune, scan};
+use holdfast_api::audit::DeletedKind;
 use holdfast_api::bin::Cause;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{DeletedSnapshot, conditions, names};
 use holdfast_core::deletion::{
-    Decision, DeletionPlan, DeletionVerdict, NoDataReason, OrphanReason, Policy, RetainReason,
+    Decision, DeletionPlan, DeletionVerdict, NoDataReason, OrphanReason, Policy, RetainReason, Rule,
 };
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
@@ -89,6 +91,7 @@ impl Reconciler<'_> {
             .iter()
             .filter_map(|decision| self.journal_entry(decision))
             .chain(lost.into_iter().map(|entry| self.lost_bin_entry(entry)))
+            .chain(self.undeletions())
             .collect();
         let report = journal::record(self.ctx, entries).await?;
         self.track_config_maps(&report).await?;
@@ -107,14 +110,21 @@ impl Reconciler<'_> {
 
     fn journal_entry(&self, decision: &Decision) -> Option<NewEntry> {
         let member = self.observed.members.get(&decision.uid)?;
-        if !needs_entry(decision.verdict) {
+        if !needs_entry(decision.verdict) && !enters_bin(decision) {
             return None;
         }
 
-        let (deletion_policy, pinned) = match member {
+        let (deletion_policy, pinned, failed) = match member {
             Member::Snapshot(view) if view.is_discovered() => return None,
-            Member::Snapshot(view) => (view.effective_policy(), view.spec.pin),
-            Member::Entry { entry, .. } => (Policy::Delete, entry.spec.snapshot.pin),
+            Member::Snapshot(view) => (
+                view.effective_policy(),
+                view.spec.pin,
+                view.restarted_pod().is_some(),
+            ),
+            Member::Entry { entry, .. } => {
+                let binned = &entry.spec.snapshot;
+                (Policy::Delete, binned.pin, binned.restarted_pod.is_some())
+            }
         };
         let start = member.source().zip(member.start_time());
 
@@ -122,6 +132,17 @@ impl Reconciler<'_> {
         let unique_id = member
             .recorded_unique_id()
             .or_else(|| repository.as_ref()?.unique_id());
+
+        let marks = Entry {
+            deleted: self.is_deleted_by_user(member, decision).then_some(true),
+            failed,
+            ..Entry::default()
+        };
+        if enters_bin(decision) {
+            // The entry of the bin can disappear while no operator is watching.
+            let amendment = NewEntry::amendment(self.ctx, unique_id?, member.snapshot_id()?, marks);
+            return (failed || amendment.entry.is_deleted()).then_some(amendment);
+        }
 
         Some(NewEntry {
             unique_id: unique_id.unwrap_or_default().to_owned(),
@@ -134,8 +155,41 @@ impl Reconciler<'_> {
                 snapshot_uid: member.uid().to_owned(),
                 at: Some(self.ctx.clock.now()),
                 fingerprint: start.map(|(source, start)| journal::fingerprint(&source, start)),
-                ..Entry::default()
+                ..marks
             },
+        })
+    }
+
+    /// False for a prune, and for a backup that stays when its policy, schedule, namespace or CRD is deleted.
+    fn is_deleted_by_user(&self, member: &Member, decision: &Decision) -> bool {
+        match member {
+            Member::Entry { entry, .. } => !entry.was_pruned(),
+            Member::Snapshot(view) if view.discovered().is_some_and(|found| found.deleted) => true,
+            Member::Snapshot(_) if enters_bin(decision) => decision.rule != Rule::PruneAnnotation,
+            Member::Snapshot(view) => {
+                let by = trail::deleted_by(self.ctx, &self.observed, &decision.uid);
+                by.is_some_and(|by| by.kind == DeletedKind::Snapshot)
+                    && view.annotation(names::PRUNED_BY).is_none()
+                    && decision.rule != Rule::ApiGoingAway
+            }
+        }
+    }
+
+    /// Withdraws the deletions of the backups that are about to return from the recycle bin.
+    fn undeletions(&self) -> impl Iterator<Item = NewEntry> {
+        let actions = self.bin.actions.iter();
+        let returning = actions.filter(|(entry, action)| *action == Action::Undelete && !entry.was_pruned());
+        returning.map(|(entry, _)| {
+            let (binned, deleted) = (&entry.spec.snapshot, Some(false));
+            NewEntry::amendment(
+                self.ctx,
+                &binned.unique_id,
+                &binned.id,
+                Entry {
+                    deleted,
+                    ..Entry::default()
+                },
+            )
         })
     }
 
@@ -157,6 +211,7 @@ impl Reconciler<'_> {
                 policy_uid: self.policy_uid(&Member::Entry { entry, kept_ids }),
                 snapshot_uid: snapshot.uid,
                 binned: Some(cause),
+                failed: snapshot.restarted_pod.is_some(),
                 // A replica that becomes the leader may have seen the loss long ago, and must not override a later entry.
                 at: Some(snapshot.deleted_at),
                 ..Entry::default()

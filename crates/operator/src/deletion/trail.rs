@@ -66,7 +66,12 @@ fn deleted_owners(
     facts: &SnapshotFacts,
 ) -> impl Iterator<Item = (DeletedKind, String, String)> {
     let mut owners = Vec::new();
-    if facts.namespace_state == NamespaceState::Terminating {
+    let namespace_deleted_at = ctx
+        .cache
+        .namespace_view(&facts.namespace)
+        .and_then(|view| view.deleted_at);
+    if facts.namespace_state == NamespaceState::Terminating && namespace_deleted_at <= Some(facts.deleted_at)
+    {
         owners.push((
             DeletedKind::Namespace,
             facts.namespace.clone(),

@@ -100,7 +100,7 @@ pub async fn copy(
 
     // Each repository has its own newest backup. To avoid undoing each other's copies, they lower only a value that
     // covers the newest backup of all repositories.
-    let latest = crate::cache::health::facts(pvc.state.as_deref(), &pvc.snapshots, value)
+    let latest = crate::cache::health::facts(pvc.state.as_deref(), &pvc.snapshots, [], value)
         .backups
         .pop();
     let limit = latest.map_or(value, |backup| backup.started_at.max(value));

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::metrics::{LastBackup, PolicySummary, PvcProblem};
 use holdfast_api::health::{MissingNamespace, ProblemSeverity, PvcHealth};
 use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use std::collections::HashSet;
 
@@ -96,10 +97,11 @@ pub fn summarize(targets: &[Evaluated]) -> PolicySummary {
         );
 
         let last = in_phase(target, SnapshotPhase::Succeeded)
-            .filter(|view| !view.is_vanished() && !view.is_unreachable())
+            .filter(|view| view.place() == Place::Available)
             .max_by_key(|view| view.started_at())
             .and_then(measure);
-        let ended_at = last.map_or(0, |last| last.ended_at);
+        let good = target.health.last_good.as_ref();
+        let ended_at = good.map_or(0, |good| good.ended_at.as_second());
         let oldest = summary.pvcs.entry(target.entry.pvc.clone()).or_insert(ended_at);
         *oldest = ended_at.min(*oldest);
 

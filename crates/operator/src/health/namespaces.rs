@@ -4,9 +4,9 @@
 //! A namespace enters the list when the operator sees it go. Each scan then replaces the list.
 
 use super::{acceptance, bounds};
-use crate::cache::CachedNamespace;
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
+use crate::cache::{CachedNamespace, standing};
 use crate::context::Context;
 use holdfast_api::health::{MissingNamespace, ProblemSeverity, RepositoryHealth};
 use holdfast_api::reference::is_name;
@@ -54,7 +54,7 @@ impl Scanned {
 
             if is_namespace_name(&namespace)
                 && listed.cluster.as_ref() == Some(&ctx.cluster)
-                && listed.metadata.is_regular()
+                && standing::of_listed(listed).is_in_history()
                 && is_gone(ctx, view, &namespace)
             {
                 let time = newest.entry(pvc).or_insert(listed.start_time);

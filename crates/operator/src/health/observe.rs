@@ -1,7 +1,8 @@
 //! Collects the facts about a PVC that do not depend on a policy.
 
 use super::acceptance;
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{self, ObjectKey, RepositoryKey};
+use crate::cache::recycle_bin::policy_key;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, Term, health};
 use holdfast_api::Restore;
@@ -73,22 +74,34 @@ impl Pvc {
         Some(last)
     }
 
-    /// The facts from the `relevant` Snapshots. `previous` is the last result.
+    /// The facts from the backups whose policy and repository are `relevant`. `previous` is the last result.
     pub fn facts(
         &self,
         cache: &Cache,
         repository: Option<&RepositoryView>,
-        relevant: impl Fn(&SnapshotView) -> bool,
+        relevant: impl Fn(Option<ObjectKey>, Option<RepositoryKey>) -> bool,
         previous: Option<&PvcHealth>,
         now: Timestamp,
     ) -> Facts {
         let snapshots: Vec<_> = self
             .snapshots
             .iter()
-            .filter(|view| relevant(view))
+            .filter(|view| relevant(view.policy(), view.recorded_repository()))
             .cloned()
             .collect();
-        let mut facts = health::facts(self.state.as_deref(), &snapshots, now);
+        let mut binned = cache.bin_entries_deleted_from(&self.key);
+        binned.retain(|entry| {
+            relevant(
+                policy_key(entry),
+                keys::resolve(entry.repository(), &self.key.namespace),
+            )
+        });
+        let mut facts = health::facts(
+            self.state.as_deref(),
+            &snapshots,
+            binned.iter().map(Arc::as_ref),
+            now,
+        );
         facts.is_terminating = cache.terminating_volume(&self.key).is_some();
 
         facts.accepted_before = health::acceptance(self.state.as_deref(), &self.snapshots, now)

@@ -4,15 +4,16 @@ use super::observe::Pvc;
 use super::{acceptance, bounds, clocks, metrics, protection, stopped};
 use crate::cache::health::accept_if_retired;
 use crate::cache::history::stored_sizes;
-use crate::cache::keys::{self, ObjectKey};
+use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::repository_state::scan;
 use crate::targets::{self, Target};
 use holdfast_api::health::{PolicyHealth, PvcHealth, RecordedMount};
 use holdfast_api::listing::Listing;
-use holdfast_api::{SnapshotPolicy, diff};
+use holdfast_api::{SnapshotPolicy, diff, names};
 use holdfast_core::health::{Backup, Facts, Health, Kind, Schedule, evaluate};
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use holdfast_runtime::read;
@@ -57,6 +58,12 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
         }
         return Ok(Next::AwaitChange);
     };
+
+    // A user who adds the hooks and later removes them must not get the error back.
+    if policy.spec.hooks.is_some() && policy.annotations().contains_key(names::HOOKS_MISSING) {
+        let patch = json!({ "metadata": { "annotations": { names::HOOKS_MISSING: null } } });
+        ctx.writer.update(&**policy, patch).await?;
+    }
 
     let snapshots = ctx.cache.snapshots_of_policy(key);
     let mut current = of_targets(ctx, policy, &snapshots, now);
@@ -191,11 +198,9 @@ fn of_target(
 
     // Backups of an earlier policy or in an earlier repository count, unless another entry reports them.
     let repositories: Vec<_> = keys::repositories(policy).collect();
-    let is_relevant = |view: &SnapshotView| {
-        view.policy().is_none_or(|other| !other_policies.contains(&other))
-            && view
-                .recorded_repository()
-                .is_none_or(|other| other == repository_key || !repositories.contains(&other))
+    let is_relevant = |policy: Option<ObjectKey>, repository: Option<RepositoryKey>| {
+        policy.is_none_or(|other| !other_policies.contains(&other))
+            && repository.is_none_or(|other| other == repository_key || !repositories.contains(&other))
     };
     let mut facts = pvc.facts(cache, repository.as_deref(), is_relevant, previous, now);
     facts.sizes = stored_sizes(&facts.backups, &pvc.snapshots, [policy]);
@@ -220,7 +225,10 @@ fn of_target(
 
     let mut health = evaluate(&facts, now);
     // A renamed repository object takes over the unreachable backups once it has connected.
-    if pvc.snapshots.iter().any(|view| view.is_unreachable())
+    if pvc
+        .snapshots
+        .iter()
+        .any(|view| view.place() == Place::Unreachable)
         && repository
             .as_ref()
             .is_some_and(|view| Listing::of(&view.status, &key.namespace).is_pending())
@@ -330,7 +338,7 @@ async fn of_former_pvc(
     let mut facts = pvc.facts(
         &ctx.cache,
         ctx.cache.repository(&repository).as_deref(),
-        |_| true,
+        |_, _| true,
         previous,
         now,
     );

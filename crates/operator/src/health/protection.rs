@@ -11,6 +11,7 @@ use holdfast_api::health::PvcHealth;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::health::{Evidence, Facts, Protection, Schedule, Success};
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -33,13 +34,15 @@ pub fn observe(
         is_suspended: policy.spec.suspend || repository.is_some_and(|view| view.spec.suspend),
         damage: damage(target, repository).or_else(|| attempts.iter().find_map(|view| vanished(view))),
         failed_test: failed_test(cache, policy),
+        missing_hooks: (policy.missing_hooks().and(policy.creation_timestamp()))
+            .map(|created| Evidence::since(created.0)),
         ..Protection::default()
     };
     let pvc = ObjectKey::new(policy.namespace().unwrap_or_default(), target.pvc_name());
-    let accepts = cache.pvc(&pvc).is_some_and(|pvc| pvc.accepts_inconsistency);
+    let state = cache.pvc(&pvc);
     for view in attempts
         .iter()
-        .filter(|view| view.is_failing() || !view.is_doubtful(accepts, now))
+        .filter(|view| view.standing(state.as_deref()).flaw.is_none())
     {
         add_attempt(&mut protection, view, now);
     }
@@ -138,7 +141,7 @@ pub fn add_earlier_results(
     let discovered = facts
         .backups
         .iter()
-        .rfind(|it| it.is_local() && it.flaw.is_none());
+        .rfind(|it| it.is_local() && it.standing.is_good());
     let success = discovered.map(|backup| Success {
         started_at: backup.started_at,
         ended_at: backup.ended_at,
@@ -251,7 +254,7 @@ fn damage(target: &Target, repository: Option<&RepositoryView>) -> Option<Eviden
 /// The evidence that the repository lacks the Snapshot's backup, until a user deletes the Snapshot.
 fn vanished(view: &SnapshotView) -> Option<Evidence> {
     let condition = conditions::get(view.conditions(), VANISHED)?;
-    (view.is_vanished() && view.metadata.deletion_timestamp.is_none()).then(|| Evidence {
+    (view.place() == Place::Vanished && view.metadata.deletion_timestamp.is_none()).then(|| Evidence {
         cause: Some(Reason::SnapshotVanished),
         snapshot: view.metadata.name.clone(),
         ..Evidence::since(condition.last_transition_time.0)

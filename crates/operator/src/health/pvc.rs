@@ -12,6 +12,7 @@ use holdfast_api::health::{Problem, PvcHealth, RecordedStop, ScheduledBackups};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::health::evaluate;
 use holdfast_core::health::stopped::{Cause, Stop};
+use holdfast_core::history::Grade;
 use holdfast_core::reasons::Reason;
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
@@ -99,7 +100,7 @@ async fn evaluate_without_policy(ctx: &Context, key: &ObjectKey, state: &PvcStat
         };
     };
 
-    let health = evaluate(&pvc.facts(&ctx.cache, None, |_| true, None, now), now);
+    let health = evaluate(&pvc.facts(&ctx.cache, None, |_, _| true, None, now), now);
     let mut entry = PvcHealth::new(&key.namespace, &key.name, &record.repository.name, &health);
     let of_policy = state
         .overdue_clocks
@@ -226,7 +227,8 @@ fn from_snapshots(cache: &Cache, pvc: &Pvc, state: &PvcState) -> Option<Schedule
     let scheduled = pvc.snapshots.iter().filter(|view| {
         let policy = view.policy().and_then(|policy| cache.policy(&policy));
         was_scheduled(view)
-            || (view.is_usable() && policy.is_some_and(|policy| stopped::had_schedule(&policy)))
+            || (view.standing(None).is_available_as(Grade::Partial)
+                && policy.is_some_and(|policy| stopped::had_schedule(&policy)))
     });
     let newest = scheduled.max_by_key(|view| view.started_at())?;
 

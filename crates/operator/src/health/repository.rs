@@ -7,7 +7,7 @@ use super::{bounds, inheritance, metrics, namespaces};
 use crate::cache::CachedNamespace;
 use crate::cache::health::accept_if_retired;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
-use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::provenance;
 use crate::repository_state::{scan, status};
@@ -161,7 +161,7 @@ impl Tracker {
             Pvc::read(&ctx.cache, key.clone())
         };
 
-        let is_here = |snapshot: &SnapshotView| snapshot.recorded_repository().as_ref() == Some(&view.key);
+        let is_here = |_, repository: Option<RepositoryKey>| repository.as_ref() == Some(&view.key);
         let mut facts = pvc.facts(&ctx.cache, Some(view), is_here, self.problems.get(&key), now);
         facts.accepted_before = facts.accepted_before.max(self.accepted.get(&key).copied());
 

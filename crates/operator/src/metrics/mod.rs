@@ -298,7 +298,7 @@ impl BackupMetrics {
             ),
             lock_period: runtime.leader_gauge(
                 "kopiur_repository_lock_period_seconds",
-                "Period of spec.parameters.blobRetention",
+                "Period of the repository's object locks",
             ),
             maintenance_configured: runtime.leader_gauge(
                 "kopiur_repository_maintenance_configured",

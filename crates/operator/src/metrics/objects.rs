@@ -182,8 +182,7 @@ impl Families {
             repositories: REPOSITORY_GAUGES.map(|gauge| runtime.leader_gauge(gauge.name, gauge.help)),
             pvcs: runtime.leader_gauge(
                 "kopiur_pvc_last_backup_success_timestamp_seconds",
-                "Unix time at which the last successful backup of a policy's PVC finished, or 0 if it \
-                 has none",
+                "Unix time at which the last good backup of a policy's PVC finished, or 0 if it has none",
             ),
             exported_pvcs: Mutex::default(),
             problems: runtime.leader_gauge(

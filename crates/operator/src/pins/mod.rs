@@ -21,6 +21,7 @@ use holdfast_api::conditions::{self, ConditionStatus, PINNED};
 use holdfast_api::names;
 use holdfast_api::snapshot::{PinStatus, UnmanagedCause};
 use holdfast_core::backoff;
+use holdfast_core::history::Place;
 use holdfast_core::pins::{Hold, PinFacts, PinReason, PinStep, decide};
 use holdfast_runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
@@ -72,16 +73,12 @@ async fn save_discovered_pin(ctx: &Context, view: &SnapshotView) -> Result<Optio
         return Ok(None);
     };
 
-    let amendment = NewEntry {
-        unique_id: unique_id.clone(),
-        snapshot_id: id.clone(),
-        entry: Entry {
-            pinned,
-            unpins: !pinned,
-            at: Some(ctx.clock.now()),
-            ..Entry::default()
-        },
+    let entry = Entry {
+        pinned,
+        unpins: !pinned,
+        ..Entry::default()
     };
+    let amendment = NewEntry::amendment(ctx, unique_id, id, entry);
     if !journal::amend(ctx, vec![amendment]).await? {
         return Ok(Some(REJECTED_INTERVAL.into()));
     }
@@ -108,7 +105,7 @@ fn observe(view: &SnapshotView, duplicate: Option<&ObjectKey>, now: Timestamp) -
     let is_unpinning = !view.spec.pin && view.unmanaged().is_some_and(UnmanagedCause::allows_purge);
     let hold = if (view.is_discovered() && !is_unpinning) || !located {
         Some(Hold::NothingRecorded)
-    } else if view.is_vanished() {
+    } else if view.place() == Place::Vanished {
         Some(Hold::Vanished)
     } else {
         duplicate.is_some().then_some(Hold::Shared)

@@ -15,6 +15,7 @@ use crate::repository_state::snapshot_status::{
 };
 use holdfast_api::names;
 use holdfast_core::deletion::{DeleteReason, PrunedBy};
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::justify::{Justified, KeptState, justify};
 use holdfast_protocol::WORK_LIMIT;
@@ -136,7 +137,7 @@ fn evaluate(ctx: &Context, queue: &QueueKey, member: &Member, currently_kept: Ve
 
 /// The state of a kept snapshot, given the Snapshots that record its ID.
 fn kept_state(owners: &[Arc<SnapshotView>], last_scan: Option<Timestamp>) -> KeptState {
-    if owners.iter().any(|view| view.is_vanished()) {
+    if owners.iter().any(|view| view.place() == Place::Vanished) {
         KeptState::Vanished
     } else if owners.is_empty() {
         KeptState::Gone
@@ -195,7 +196,7 @@ pub async fn mark_missing(
         }
     }
 
-    vanished.retain(|_, view| !view.is_vanished());
+    vanished.retain(|_, view| view.place() != Place::Vanished);
     for result in run_all(vanished.values().map(|view| mark(ctx, view)).collect()).await {
         result?;
     }

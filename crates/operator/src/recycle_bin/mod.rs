@@ -4,6 +4,7 @@
 //! entries, and passes expired ones to [`crate::purge`].
 
 mod apply;
+mod needs;
 mod review;
 mod status;
 mod undelete;
@@ -19,6 +20,7 @@ use holdfast_api::audit::DeletedBy;
 use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::deletion::PrunedBy;
+use holdfast_core::history::{Grade, Place};
 use holdfast_core::recycle_bin::{Class, expiry, shared_expiry};
 use jiff::{SignedDuration, Timestamp};
 use kube::core::ObjectMeta;
@@ -73,7 +75,7 @@ fn entry(
     }
 
     let mut timing = status.timing.clone().unwrap_or_default();
-    timing.end_time = view.corrected_time(now).or(timing.end_time);
+    timing.end_time = view.corrected_time().or(timing.end_time);
 
     let snapshot = BinnedSnapshot {
         name: key.name,
@@ -99,10 +101,10 @@ fn entry(
         pin: view.spec.pin,
         pinned: status.pinned == Some(true),
         pinned_by_operator: status.pin.as_ref().is_some_and(|pin| pin.set_by_operator),
-        partial: view.is_partial(),
+        partial: view.grade() == Grade::Partial,
         safety_backup: view.is_safety_backup(),
         restarted_pod: view.restarted_pod().map(str::to_owned),
-        vanished: view.is_vanished(),
+        vanished: view.place() == Place::Vanished,
         undelete: view.annotation(names::UNDELETE).is_some(),
     };
 

@@ -4,16 +4,16 @@
 //! or has work left, or if a setting has changed. The cost of one deletion therefore does not depend on the size of the
 //! bin. The summaries are derived from the cache, so losing them costs only time.
 
-use super::class;
+use super::{class, needs};
 use crate::cache::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::recycle_bin::SourceKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Cache, CachedNamespace, Term, retention};
+use crate::cache::{Cache, CachedNamespace, Term, history, retention};
 use crate::deletion::facts;
 use crate::deletion::member::is_confirmed;
 use crate::identity;
 use crate::purge::BatchJob;
-use crate::repository_state::binned::storage_id;
+use crate::repository_state::binned::{configured_storage_id, storage_id};
 use crate::repository_state::storage::Address;
 use holdfast_api::bin::{Cause, DeletedSnapshotStatus, Hold, HoldReason};
 use holdfast_api::listing::Listing;
@@ -23,14 +23,14 @@ use holdfast_core::backoff;
 use holdfast_core::deletion::{
     AcknowledgementChange, OnNamespaceDelete, RecordedAcknowledgement, Settings, ack, breaker,
 };
-use holdfast_core::history::Provenance;
+use holdfast_core::history::{Backup, Place, Standing};
 use holdfast_core::purge::batch;
-use holdfast_core::recycle_bin::{self, Backup, Clock, Loss, Rules, Threshold};
+use holdfast_core::recycle_bin::{self, Clock, Loss, Need, Rules, Threshold};
 use holdfast_core::retention::justify;
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 /// Actions per reconcile, and expired entries per plan. The rest follows in later reconciles.
@@ -208,6 +208,7 @@ impl Shared {
                 generation: view.metadata.generation,
                 storage: storage_id(view),
                 usable: view.status.phase == Some(RepositoryPhase::Ready)
+                    && storage_id(view) == configured_storage_id(view)
                     && batch::stopped(&all, repository, inputs.settings).is_none(),
                 clock: clock(view),
                 acknowledgement: if is_recorded {
@@ -457,7 +458,7 @@ impl<'a> SourceReview<'a> {
         kept.retain(|view| {
             has_data(view, &used) && view.snapshot_id().is_some_and(|id| !binned.contains(id))
         });
-        kept.sort_by_key(|view| std::cmp::Reverse(backup(view).map(|backup| backup.ended_at)));
+        kept.sort_by_cached_key(|view| std::cmp::Reverse(retention::ended_at(view, inputs.now)));
         review.kept = kept;
         review.unlisted_at = review.last_unlisting();
         review
@@ -530,13 +531,7 @@ impl<'a> SourceReview<'a> {
 
     /// Adds the source's actions and expired entries to `findings`.
     fn decide(self, threshold: Threshold, findings: &mut Findings) -> Summary {
-        let changes = self.rule_changes();
-        let mut assessed: Vec<_> = self
-            .staying
-            .iter()
-            .map(|staying| to_core(&staying.entry, staying.repository, changes))
-            .collect();
-        let kept: Vec<_> = self.kept.iter().filter_map(|view| backup(view)).collect();
+        let (mut assessed, kept) = self.convert();
         let loss = recycle_bin::assess(&mut assessed, &kept, self.shared.rules, threshold, || {
             self.is_backed_up()
         });
@@ -549,7 +544,6 @@ impl<'a> SourceReview<'a> {
             }
         }
 
-        // The kept IDs differ only between partial and complete backups.
         let mut kept_ids = HashMap::new();
         for (staying, core) in self.staying.iter().zip(&assessed) {
             let entry = &staying.entry;
@@ -578,8 +572,8 @@ impl<'a> SourceReview<'a> {
                     Vec::new()
                 } else {
                     kept_ids
-                        .entry(core.backup.partial)
-                        .or_insert_with(|| self.kept_ids(core.backup, &assessed))
+                        .entry(core.backup.standing)
+                        .or_insert_with(|| self.kept_ids(core.backup.standing, &kept, &assessed))
                         .clone()
                 };
                 findings.expired.push(Expired {
@@ -593,12 +587,53 @@ impl<'a> SourceReview<'a> {
         summary
     }
 
+    /// The staying entries and the kept snapshots, in their orders, as the inputs of the assessment.
+    fn convert(&self) -> (Vec<recycle_bin::Entry>, Vec<Backup>) {
+        let now = self.inputs.now;
+        let key = |pvc| ObjectKey::new(&self.key.namespace, pvc);
+        let state = |pvc: Option<&str>| self.cache.pvc(&ObjectKey::new(&self.key.namespace, pvc?));
+        let pvcs: BTreeSet<_> = self
+            .staying
+            .iter()
+            .filter_map(|it| history::pvc_of_deleted(&it.entry))
+            .collect();
+        let needs: HashMap<_, _> = pvcs
+            .into_iter()
+            .flat_map(|pvc| needs::of_pvc(self.cache, &key(pvc), now))
+            .collect();
+
+        let changes = self.rule_changes();
+        let entries = self.staying.iter().map(|Staying { entry, repository }| {
+            let hold = changes.hold_of(entry);
+            // The Snapshots that show the loss may be the ones that a scan has yet to list.
+            let is_undecided = self.unlisted_at.is_some() && hold == Some(recycle_bin::Hold::LastSnapshot);
+            let need = needs.get(&entry.spec.snapshot.id).copied().unwrap_or_default();
+            recycle_bin::Entry {
+                backup: history::deleted_backup(entry, state(history::pvc_of_deleted(entry)).as_deref(), now),
+                need: if is_undecided { Need::Lost } else { need },
+                class: class(entry.spec.cause),
+                deleted_at: entry.spec.snapshot.deleted_at,
+                expires_at: entry.spec.expires_at,
+                hold,
+                approved: is_approved(entry, *repository),
+            }
+        });
+        let kept = self
+            .kept
+            .iter()
+            .filter_map(|view| history::backup(view, state(view.pvc()).as_deref(), now));
+        (entries.collect(), kept.collect())
+    }
+
     fn rule_changes(&self) -> RuleChanges {
         let kept = self.kept.iter();
         let kept_by_rules = kept.filter(|view| retention::counts(view) && !view.is_kept_by_pin());
         let last_return = kept_by_rules.filter_map(|view| view.undeleted_at()).max();
-        let newest = self.kept.first().and_then(|view| backup(view));
-        let last_backup = newest.map(|newest| newest.ended_at.as_second());
+        let newest = self
+            .kept
+            .first()
+            .and_then(|view| retention::ended_at(view, self.inputs.now));
+        let last_backup = newest.map(Timestamp::as_second);
 
         let entries = self.staying.iter().map(|staying| &staying.entry);
         let prunes = entries.filter(|entry| entry.is_unusual_prune());
@@ -755,8 +790,16 @@ impl<'a> SourceReview<'a> {
     }
 
     /// What the source keeps now: its managed snapshots, or else any other, or else its held last snapshot.
-    fn kept_ids(&self, expired: Backup, assessed: &[recycle_bin::Entry]) -> Vec<SnapshotId> {
-        let usable = self.kept.iter().filter(|view| can_justify(view, expired));
+    fn kept_ids(
+        &self,
+        expired: Standing,
+        kept: &[Backup],
+        assessed: &[recycle_bin::Entry],
+    ) -> Vec<SnapshotId> {
+        let all = self.kept.iter().zip(kept);
+        let usable = all.filter_map(|(view, backup)| {
+            (backup.standing.replaces(expired) && has_stable_id(view)).then_some(view)
+        });
         let (managed, others): (Vec<_>, Vec<_>) = usable.partition(|view| retention::counts(view));
         let views = if managed.is_empty() {
             &others[..others.len().min(1)]
@@ -809,32 +852,13 @@ fn has_data(view: &SnapshotView, used: &HashSet<RepositoryKey>) -> bool {
     let is_here = !view.is_discovered() || view.recorded_repository().is_some_and(|key| used.contains(&key));
     let is_deleted = is_confirmed(view.status.as_ref().and_then(|status| status.deletion.as_ref()));
 
-    is_here && !view.is_vanished() && !is_deleted
+    is_here && view.place() != Place::Vanished && !is_deleted
 }
 
-/// Whether a delete Job may look for this Snapshot's data as what is kept in place of `expired`.
-fn can_justify(view: &SnapshotView, expired: Backup) -> bool {
-    let is_complete = !view.is_partial() && !view.is_safety_backup();
-    // Pinning changes the ID.
+/// Whether a delete Job can look for the Snapshot's data by its ID, which pinning changes.
+fn has_stable_id(view: &SnapshotView) -> bool {
     let pin = view.status.as_ref().and_then(|status| status.pin.as_ref());
-    let has_stable_id = pin.is_none_or(|pin| pin.job.is_none() && pin.result_lost_at.is_none());
-
-    (is_complete || expired.partial) && has_stable_id
-}
-
-/// As in retention, the safety backup of a rollback counts as partial, so that it replaces no other backup.
-fn backup(view: &SnapshotView) -> Option<Backup> {
-    let status = view.status.as_ref()?;
-    let timing = status.timing.as_ref()?;
-    Some(Backup {
-        ended_at: timing.end_time.or(timing.start_time)?,
-        partial: view.is_partial() || view.is_safety_backup(),
-        lineage_began_at: lineage_began_at(status.provenance.as_deref()),
-        bytes: status
-            .stats
-            .as_ref()
-            .and_then(|stats| stats.size_bytes.try_into().ok()),
-    })
+    pin.is_none_or(|pin| pin.job.is_none() && pin.result_lost_at.is_none())
 }
 
 fn is_assigned(entry: &DeletedSnapshot) -> bool {
@@ -846,37 +870,12 @@ fn next_attempt(entry: &DeletedSnapshot) -> Option<Timestamp> {
     entry.status.as_ref()?.deletion.as_ref()?.next_attempt_at
 }
 
-fn lineage_began_at(provenance: Option<&str>) -> Option<Timestamp> {
-    Some(Provenance::parse(provenance?)?.lineage?.began_at)
-}
-
-fn to_core(
-    entry: &DeletedSnapshot,
-    repository: Option<&Repository>,
-    changes: RuleChanges,
-) -> recycle_bin::Entry {
+fn is_approved(entry: &DeletedSnapshot, repository: Option<&Repository>) -> bool {
     let acknowledgement = repository.and_then(|repository| repository.acknowledgement.as_ref());
     let acknowledged = entry
         .hold()
         .zip(acknowledgement)
         .is_some_and(|(hold, acknowledgement)| recycle_bin::approves(acknowledgement, hold.since));
 
-    recycle_bin::Entry {
-        backup: Backup {
-            ended_at: entry.ended_at(),
-            partial: entry.spec.snapshot.partial || entry.spec.snapshot.safety_backup,
-            lineage_began_at: lineage_began_at(entry.spec.snapshot.provenance.as_deref()),
-            bytes: entry
-                .spec
-                .snapshot
-                .stats
-                .as_ref()
-                .and_then(|stats| stats.size_bytes.try_into().ok()),
-        },
-        class: class(entry.spec.cause),
-        deleted_at: entry.spec.snapshot.deleted_at,
-        expires_at: entry.spec.expires_at,
-        hold: changes.hold_of(entry),
-        approved: entry.is_approved() || entry.is_delete_now_requested() || acknowledged,
-    }
+    entry.is_approved() || entry.is_delete_now_requested() || acknowledged
 }

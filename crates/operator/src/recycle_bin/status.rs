@@ -173,7 +173,7 @@ fn held_message(view: &RepositoryView, held: HeldEntries) -> String {
     let HeldEntries { count, since } = held;
     format!(
         "Backups in the recycle bin that cannot expire without approval: {count}. Deleting them would leave too \
-         many days without a backup, or a source without any. To list and undelete them: \
+         many days without a backup, or lose one that nothing replaces. To list and undelete them: \
          {}. To let them expire on their dates: {}",
         list_command(view),
         messages::acknowledge_command(ANNOTATION_KEYS, &view.key, since)

@@ -114,10 +114,8 @@ async fn connect(
 
     // Extending the locks can take long, so only a probe does it. Backups wait for a first connection, but not for a
     // probe.
-    if facts.is_probe()
-        && object_lock::is_due(view, now)
-        && let Some(kopia) = &mut mover.document.repository.kopia
-    {
+    if facts.is_probe() && object_lock::is_due(view, now) {
+        let kopia = mover.document.repository.kopia.get_or_insert_default();
         kopia.extend_locks_seconds = Some(object_lock::EXTENSION_SECONDS);
         let extension = i64::from(object_lock::EXTENSION_SECONDS);
         mover.active_deadline_seconds = mover.active_deadline_seconds.map(|seconds| seconds + extension);
@@ -216,7 +214,7 @@ async fn record_connection(
         CONNECTED
     };
 
-    let storage = binned::storage_id(view);
+    let storage = binned::configured_storage_id(view);
     let has_moved = was_elsewhere(ctx, view, &connection.unique_id, &storage);
 
     report::write(ctx, facts, RepositoryReason::Connected, message, now, |status| {
@@ -227,6 +225,7 @@ async fn record_connection(
         if has_moved {
             scan::after_move(catalog, now);
         }
+        object_lock::record(status, view, &connection);
         status.unique_id = Some(connection.unique_id);
         status.storage = Some(storage);
         status.connection = Some(ConnectionStatus {
@@ -240,8 +239,7 @@ async fn record_connection(
         });
 
         health::record_success(status, view, now);
-        object_lock::record(status, view, connection.protected_until);
-        if !facts.is_probe() && connection.parameters_error.is_none() {
+        if connection.parameters_error.is_none() && (!facts.is_probe() || !object_lock::is_due(view, now)) {
             object_lock::request_first_extension(status, view);
         }
 

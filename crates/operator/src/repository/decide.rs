@@ -93,6 +93,8 @@ pub struct Connection {
     pub parameters_error: Option<String>,
     /// Set if the Job extended the object locks.
     pub protected_until: Option<Timestamp>,
+    /// The lock mode and period in seconds that the repository stores.
+    pub blob_retention: Option<(String, u64)>,
     pub index_blobs: Option<u64>,
     pub maintenance_owner: Option<MaintenanceOwner>,
     pub fingerprint: Option<String>,
@@ -267,6 +269,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
         expiring,
         parameters_refused,
         protected_until,
+        blob_retention,
         index_blobs,
         maintenance_owner,
         fingerprint,
@@ -290,6 +293,7 @@ fn bootstrap_result(facts: &RepositoryFacts, job: &MoverJob, retry_at: Timestamp
         expiring,
         parameters_error: parameters_refused,
         protected_until,
+        blob_retention,
         index_blobs,
         maintenance_owner,
         fingerprint,

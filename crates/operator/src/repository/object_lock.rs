@@ -3,10 +3,11 @@
 //! The health probe Job extends the locks, so extension continues while deletions are paused or maintenance is
 //! blocked (`docs/design/engines.md#object-lock`).
 
+use super::decide::Connection;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::metrics::LockTimes;
-use holdfast_api::format::{BlobRetentionStatus, ObjectLock};
+use holdfast_api::format::{BlobRetention, BlobRetentionStatus, ObjectLock};
 use holdfast_api::repository::RepositoryStatus;
 use holdfast_core::repository::health::Probe;
 use jiff::{SignedDuration, Timestamp};
@@ -17,9 +18,9 @@ const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
 /// The retention mode with which kopia stops locking new data.
 const MODE_DISABLED: &str = "none";
 
-/// The lock mode and period, if the spec turns on Object Lock.
+/// The lock mode and period, if the spec or the repository itself turns on Object Lock.
 pub fn configured(view: &RepositoryView) -> Option<ObjectLock> {
-    view.spec.parameters.as_ref()?.object_lock()
+    view.spec.object_lock(&view.status)
 }
 
 /// The mode, and the period in seconds, to pass to the mover. `None` leaves the repository's setting unchanged.
@@ -54,26 +55,33 @@ pub fn ensure_probes(view: &RepositoryView, mut probe: Probe) -> Probe {
     probe
 }
 
-/// Updates `status.blobRetention`. `extended_until` is set if the Job has extended the locks.
-pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, extended_until: Option<Timestamp>) {
-    let until = extended_until.or(protected_until(view));
-    status.blob_retention = until.and_then(|until| retention_status(view, until));
+/// Updates `status.storedBlobRetention` and `status.blobRetention`.
+pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, connection: &Connection) {
+    // After an error, the Job may have been unable to read the setting.
+    if connection.blob_retention.is_some() || connection.parameters_error.is_none() {
+        let stored = connection.blob_retention.as_ref();
+        status.stored_blob_retention = stored.and_then(|(mode, seconds)| BlobRetention::new(mode, *seconds));
+    }
+
+    let earlier = status.blob_retention.take();
+    status.blob_retention = view
+        .spec
+        .object_lock(status)
+        .and_then(|lock| match connection.protected_until {
+            Some(protected_until) => Some(BlobRetentionStatus {
+                mode: lock.mode.to_owned(),
+                period_seconds: lock.period.as_secs(),
+                protected_until,
+            }),
+            None => earlier.filter(|earlier| earlier.matches(lock)),
+        });
 }
 
 /// Makes a probe due at once if the existing objects are not yet locked with the current settings.
 pub fn request_first_extension(status: &mut RepositoryStatus, view: &RepositoryView) {
-    if configured(view).is_some() && status.blob_retention.is_none() {
+    if view.spec.object_lock(status).is_some() && status.blob_retention.is_none() {
         status.health.get_or_insert_default().last_probe_at = None;
     }
-}
-
-fn retention_status(view: &RepositoryView, protected_until: Timestamp) -> Option<BlobRetentionStatus> {
-    let ObjectLock { mode, period } = configured(view)?;
-    Some(BlobRetentionStatus {
-        mode: mode.to_owned(),
-        period_seconds: period.as_secs(),
-        protected_until,
-    })
 }
 
 pub fn export_metrics(ctx: &Context, view: &RepositoryView) {

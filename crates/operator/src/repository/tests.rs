@@ -84,6 +84,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
             expiring: None,
             parameters_refused: None,
             protected_until: None,
+            blob_retention: None,
             index_blobs: None,
             fingerprint: None,
         },

@@ -25,9 +25,17 @@ fn name_prefix(name: &str) -> String {
     format!("{}-", prefix.trim_end_matches(['-', '.']))
 }
 
-/// Identifies where a repository object stores its data. Credentials and options have no effect on the result.
+/// Identifies where a repository object stores its data. A new location counts only once it has connected, because it may
+/// be mistyped.
 #[must_use]
 pub fn storage_id(repository: &RepositoryView) -> String {
+    let connected = repository.status.storage.clone();
+    connected.unwrap_or_else(|| configured_storage_id(repository))
+}
+
+/// Identifies the location in the spec, which Jobs use. Credentials and options have no effect on the result.
+#[must_use]
+pub fn configured_storage_id(repository: &RepositoryView) -> String {
     let storage = repository.storage();
     let location = storage.location().map(|at| at.to_string()).unwrap_or_default();
     let namespace = storage.pvc_name().and(repository.key.namespace());

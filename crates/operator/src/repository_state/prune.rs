@@ -62,8 +62,8 @@ pub async fn delete(
     ctx.writer.delete_unchanged(&annotated).await
 }
 
-/// The IDs of the remaining snapshots of the same source, newest first. Partial snapshots cannot replace a
-/// complete one.
+/// The IDs of the remaining snapshots of the same source, newest first. None has a lower grade than the
+/// pruned one.
 #[must_use]
 pub fn remaining_ids(
     pruned: &SnapshotView,
@@ -74,11 +74,10 @@ pub fn remaining_ids(
         return Vec::new();
     };
 
-    let is_complete = |view: &SnapshotView| !view.is_partial() && !view.is_safety_backup();
     let mut remaining: Vec<_> = snapshots
         .iter()
         .filter(|s| counts(s) && group(s).as_ref() == Some(&pruned_group))
-        .filter(|s| is_complete(s) || !is_complete(pruned))
+        .filter(|s| s.grade() >= pruned.grade())
         .filter_map(|s| Some((Reverse(ended_at(s, now)?), s.snapshot_id()?)))
         .collect();
 

@@ -12,6 +12,7 @@ use holdfast_api::bin::Cause;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::{SnapshotPhase, Stats, Timing};
 use holdfast_api::{DeletedSnapshot, conditions};
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -186,7 +187,7 @@ fn binned(cache: &Cache, entry: &DeletedSnapshot) -> SnapshotFact {
 /// The data that a Snapshot records, unless it has vanished.
 #[must_use]
 pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
-    if view.is_vanished() {
+    if view.place() == Place::Vanished {
         return None;
     }
     let id = view.snapshot_id()?;

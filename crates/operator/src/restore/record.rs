@@ -32,7 +32,7 @@ pub async fn started(ctx: &Context, facts: &RestoreFacts, now: Timestamp) -> Res
     let snapshots = ctx
         .cache
         .snapshots_with([Term::Pvc(facts.namespace(), &pvc.name_any())]);
-    let health = health::facts(Some(&PvcState::of(pvc)), &snapshots, now);
+    let health = health::facts(Some(&PvcState::of(pvc)), &snapshots, [], now);
     if health.unfinished_restore.is_some() {
         return Ok(());
     }

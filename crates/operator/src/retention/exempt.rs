@@ -99,7 +99,7 @@ pub(super) fn returnable(facts: &PolicyFacts, now: Timestamp) -> BTreeMap<String
         groups
             .entry(group_of_entry(entry))
             .or_default()
-            .extend(history::deleted_backup(entry, now));
+            .push(history::deleted_backup(entry, None, now));
     }
 
     // A user ends an exemption by deleting its Snapshot, and expects no earlier prune to take its place.
@@ -111,7 +111,7 @@ pub(super) fn returnable(facts: &PolicyFacts, now: Timestamp) -> BTreeMap<String
             .filter(|known| !with_snapshot.contains(&known.id) && !in_bin.contains(&known.id))
             .map(|known| known.ended_at)
             .max();
-        backups.retain(|backup| Some(backup.ended_at) > last_removed);
+        backups.retain(|backup| backup.standing.is_in_history() && Some(backup.ended_at) > last_removed);
     }
     groups
 }

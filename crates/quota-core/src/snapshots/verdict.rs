@@ -409,7 +409,7 @@ impl Source {
     /// grows forever. Omits those that its rules prune, and the [spare](Self::spare) ones.
     #[must_use]
     pub fn most_backups(&self, now: Timestamp) -> Option<i64> {
-        let (kept, _) = self.split(self.keep.as_ref(), |backup| backup.doubtful = false);
+        let (kept, _) = self.split(self.keep.as_ref(), |backup| backup.standing.flaw = None);
         let present = count(kept.len());
         let Some(interval) = self.interval else {
             return Some(present);
@@ -439,7 +439,7 @@ impl Source {
     #[must_use]
     pub fn spare(&self) -> BTreeSet<String> {
         let pruned = |change| names(self.split(self.keep.as_ref(), change).1).into_iter();
-        &pruned(|it| it.doubtful = false).collect::<BTreeSet<_>>() - &pruned(|_| ()).collect()
+        &pruned(|it| it.standing.flaw = None).collect::<BTreeSet<_>>() - &pruned(|_| ()).collect()
     }
 
     /// The backups that `keep` keeps and prunes, oldest first, once `change` is applied to each.

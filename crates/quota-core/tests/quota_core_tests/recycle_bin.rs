@@ -2,7 +2,8 @@
 //! blocks of 1 MiB, so the stored bytes are known independently of the ledger.
 
 use super::support::{DIMENSIONS, MI, NS, apply, t};
-use holdfast_core::recycle_bin::{self, Class, Threshold};
+use holdfast_core::history;
+use holdfast_core::recycle_bin::{self, Class, Need, Threshold};
 use holdfast_core::retention::{Completed, Keep, retain};
 use holdfast_quota_core::admission::{AdmitReason, Decision, LedgerState, NamespaceState, Quota};
 use holdfast_quota_core::snapshots::{
@@ -45,18 +46,18 @@ impl Backup {
         self.bin_entry.is_none() && !self.orphaned
     }
 
-    fn for_bin(&self) -> recycle_bin::Backup {
-        recycle_bin::Backup {
+    fn for_bin(&self) -> history::Backup {
+        history::Backup {
             ended_at: t(self.time),
-            partial: false,
-            lineage_began_at: None,
             bytes: Some(self.blocks.len() as u64 * MI as u64),
+            ..history::Backup::default()
         }
     }
 
     fn move_to_bin(&mut self, class: Class, now: i64) {
         self.bin_entry = Some(recycle_bin::Entry {
             backup: self.for_bin(),
+            need: Need::Unknown,
             class,
             deleted_at: t(now),
             expires_at: recycle_bin::expiry(class, t(now), RULES.window),
@@ -124,7 +125,7 @@ impl World {
 
     fn facts(&self) -> Vec<SnapshotFact> {
         let describe = |backup: &Backup| {
-            let stage = match backup.bin_entry.map(|entry| entry.class) {
+            let stage = match backup.bin_entry.as_ref().map(|entry| entry.class) {
                 None => Stage::Owns,
                 Some(Class::Routine) => Stage::Pruned,
                 Some(Class::Flood | Class::Unusual) => Stage::Binned,
@@ -147,7 +148,6 @@ impl World {
                 id: time.to_string().into(),
                 group: String::new(),
                 ended_at: t(time),
-                supplementary: false,
                 ..Completed::default()
             })
             .collect();
@@ -181,7 +181,7 @@ impl World {
             .iter_mut()
             .filter(|backup| backup.source == source);
         let slots: Vec<_> = of_source.filter_map(|backup| backup.bin_entry.as_mut()).collect();
-        let mut entries: Vec<_> = slots.iter().map(|entry| **entry).collect();
+        let mut entries: Vec<_> = slots.iter().map(|entry| (*entry).clone()).collect();
         let loss = recycle_bin::assess(&mut entries, &kept, RULES, threshold, || true);
         for (slot, entry) in slots.into_iter().zip(entries) {
             *slot = entry;
@@ -193,11 +193,15 @@ impl World {
     fn wait(&mut self, seconds: i64) {
         self.now += seconds;
         let now = t(self.now);
-        let is_expired =
-            |backup: &mut Backup| backup.bin_entry.is_some_and(|entry| entry.is_expired(Some(now)));
+        let is_expired = |backup: &mut Backup| {
+            backup
+                .bin_entry
+                .as_ref()
+                .is_some_and(|entry| entry.is_expired(Some(now)))
+        };
         let expired: Vec<_> = self.repository.extract_if(.., is_expired).collect();
         for backup in &expired {
-            let entry = backup.bin_entry.unwrap();
+            let entry = backup.bin_entry.as_ref().unwrap();
             let promised = if entry.class == Class::Routine { DAY } else { WEEK };
             assert!(now.duration_since(entry.deleted_at).as_secs() >= promised);
             assert!(

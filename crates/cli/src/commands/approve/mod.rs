@@ -216,7 +216,7 @@ mod tests {
             assert!(shown.iter().any(|printed| printed == line), "{line}: {shown:#?}");
         }
         for part in [
-            "No backup remains for 1 of 1 PVCs.",
+            "No good backup remains for 1 of 1 PVCs.",
             "will discover",
             "frees less than their size",
         ] {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use holdfast_core::command::Command;
-use holdfast_core::history::{Entry, State};
+use holdfast_core::history::{Entry, Place};
 use holdfast_protocol::browse::{Backup, Change, File, Kind};
 use jiff::{SignedDuration, Timestamp};
 
@@ -523,7 +523,7 @@ async fn other_sources(
                 == (&opened.repository, &opened.identity, &opened.backup.series)
         });
         let runs: BTreeSet<_> = served.map(|entry| entry.run.clone()).collect();
-        unseen.retain(|entry| entry.state == State::Available && !runs.contains(&entry.run));
+        unseen.retain(|entry| entry.place() == Place::Available && !runs.contains(&entry.run));
 
         let Some(next) = unseen.last() else {
             return Some(others);

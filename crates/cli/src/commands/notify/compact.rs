@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_api::{DeletedSnapshot, Snapshot};
+use holdfast_core::history::Grade;
 use kube::Resource as _;
 use serde_json::json;
 
@@ -61,7 +62,10 @@ fn group(object: &AnyObject) -> Option<String> {
         object.decoding_error().is_some(),
         (object.policy_name(), pvc_of(object), object.repository_ref()),
         snapshot.and_then(snapshots::path),
-        snapshot.map(|s| (snapshots::is_usable(s), snapshots::has_own_hostname(s))),
+        snapshot.map(|s| (
+            snapshots::standing(s).is_available_as(Grade::Partial),
+            snapshots::has_own_hostname(s)
+        )),
         entry
             .as_ref()
             .map(|entry| (&entry.policy, &entry.pvc, entry.state, entry.is_routine())),

@@ -12,10 +12,12 @@ use super::plan::{PlannedObject, PolicyPlan};
 use super::sources::SourceChanges;
 use super::state::NamespaceState;
 use super::{Args, NIGHTLY, choose, describe_schedule};
+use crate::backups::snapshots;
 use crate::client::objects;
 use crate::protection::copy_method;
 use crate::protection::new_policy::{fixed_settings, sources};
 use crate::protection::{persistent_cache, schedule};
+use crate::recovery::protection::note_missing_hooks;
 use crate::workloads::pvc_group::Group;
 
 pub const LIVE_COPY_WARNING: &str = "Files that change during a backup can be inconsistent. A database needs a snapshot or a dump, unless it is SQLite in WAL mode that stays open.";
@@ -94,11 +96,7 @@ pub fn plan(
             zone.unwrap_or("UTC"),
         ),
         remarks,
-        policy: PlannedObject::new(SnapshotPolicy {
-            metadata: objects::metadata(&state.namespace, name),
-            spec,
-            status: None,
-        })?,
+        policy: PlannedObject::new(policy(state, name, spec, &pvc_names))?,
         schedule: Some(schedule),
         requests_root,
         pruning_warning: adoption_warning(state, args, &pvc_names),
@@ -106,6 +104,24 @@ pub fn plan(
         sources: SourceChanges::default(),
         takes_backup: true,
     })
+}
+
+/// No flag stands for hooks, so new settings must not hide that the earlier backups of the `pvcs` had some.
+fn policy(state: &NamespaceState, name: &str, spec: SnapshotPolicySpec, pvcs: &[String]) -> SnapshotPolicy {
+    let mut policy = SnapshotPolicy::new(name, spec);
+    policy.metadata = objects::metadata(&state.namespace, name);
+
+    let hooks = pvcs.iter().find_map(|pvc| {
+        let backups = state
+            .inventory
+            .iter()
+            .filter(|backup| snapshots::pvc(backup) == Some(pvc.as_str()));
+        snapshots::protection(backups.max_by_key(|backup| snapshots::started(backup))?)?.intended_hooks()
+    });
+    if let Some(hooks) = hooks {
+        note_missing_hooks(&mut policy, &hooks);
+    }
+    policy
 }
 
 fn default_timezone<'a>(state: &'a NamespaceState, repository: &RepositoryRef) -> Option<&'a str> {

@@ -132,7 +132,7 @@ fn record<'a>(policy: Option<&SnapshotPolicy>, backups: &[&'a Snapshot]) -> Opti
 
     let newest = backups
         .iter()
-        .max_by_key(|backup| (snapshots::is_restore_point(backup), snapshots::started(backup)))?;
+        .max_by_key(|backup| (snapshots::is_available(backup), snapshots::started(backup)))?;
     Some(stopped::Record {
         backup: newest,
         protection: RecordedProtection {
@@ -165,7 +165,7 @@ fn plan<'a>(
         record.copy_method = CopyMethod::Direct;
     }
 
-    let pruned = protection::pruned_by(&record, &backups, inventory.iter());
+    let pruned = protection::pruned_by(&record, &backups, inventory.iter(), &inventory.pvcs);
     let needs = match existing {
         Some(_) => BTreeSet::new(),
         None => settings_to_confirm(&record, pruned),

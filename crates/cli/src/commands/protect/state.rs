@@ -93,7 +93,7 @@ impl NamespaceState {
     fn is_orphaned(&self, snapshot: &Snapshot) -> bool {
         match snapshots::policy(snapshot) {
             Some(policy) => !self.has::<SnapshotPolicy>(policy),
-            None => snapshots::is_restore_point(snapshot),
+            None => snapshots::is_available(snapshot),
         }
     }
 
@@ -181,7 +181,7 @@ impl NamespaceState {
     pub fn has_backups(&self, policy: &str) -> bool {
         self.inventory
             .iter::<Snapshot>()
-            .any(|s| snapshots::policy(s) == Some(policy) && snapshots::is_restore_point(s))
+            .any(|s| snapshots::policy(s) == Some(policy) && snapshots::is_available(s))
     }
 
     pub fn has_running_backup(&self, policy: &str) -> bool {

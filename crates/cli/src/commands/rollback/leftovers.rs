@@ -168,7 +168,7 @@ impl Targets<'_> {
 
         is_first
             && !snapshots::is_incomplete(snapshot)
-            && snapshots::is_restore_point(snapshot)
+            && snapshots::is_available(snapshot)
             && snapshots::pvc(snapshot).is_some_and(|pvc| self.includes(pvc))
     }
 }

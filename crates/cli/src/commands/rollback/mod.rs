@@ -302,7 +302,7 @@ fn reject_dump(volume: &Volume) -> Result<()> {
         return Ok(());
     };
 
-    let mut hooks = policy.spec.hooks.iter();
+    let mut hooks = policy.intended_hooks().into_iter();
     let may_dump = hooks.any(|hooks| !hooks.before_snapshot.is_empty() && hooks.after_snapshot.is_empty());
     if !may_dump || volume.is_block {
         return Ok(());

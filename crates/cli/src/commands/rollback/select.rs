@@ -231,7 +231,7 @@ async fn with_other_safety_backups(
     let run = source.snapshot.as_deref().and_then(snapshots::run);
     let others = all
         .iter()
-        .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_restore_point(other));
+        .filter(|other| run.is_some() && snapshots::run(other) == run && snapshots::is_available(other));
 
     let mut by_pvc = BTreeMap::new();
     for other in others {

@@ -1,5 +1,6 @@
 //! Names the `.kopiaignore` files that have no effect, because their authors expect the backups to be smaller.
 
+use holdfast_core::history::Grade;
 use holdfast_core::reasons::Reason;
 
 use crate::backups::snapshots;
@@ -17,7 +18,7 @@ pub fn findings(index: &Index<'_>) -> Vec<Finding> {
 fn finding(index: &Index<'_>, pvc: &ObjectName) -> Option<Finding> {
     let backups = index.backups_of(pvc).iter();
     let newest = backups
-        .filter(|backup| snapshots::is_restore_point(backup) && !snapshots::is_safety_backup(backup))
+        .filter(|backup| snapshots::standing(backup).is_available_as(Grade::Partial))
         .max_by_key(|backup| snapshots::started(backup))?;
     let files = printable(snapshots::stats(newest)?.unapplied_ignore_files.as_ref()?);
 

@@ -7,6 +7,7 @@ pub mod empty_starts;
 mod exemptions;
 mod ignore_files;
 pub mod ignore_rules;
+pub mod misdated;
 mod moves;
 mod operator;
 pub mod other_clusters;

@@ -176,6 +176,17 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 restore_all(Some(&volume.health.namespace)),
                 accept_loss(&volume.pvc()),
             ]),
+        Some(kind @ (Kind::Recreated | Kind::Shrunk))
+            if let Some(best) = volume.health.best_backup()
+                && let Some(deletion) = index.deletion_of(&volume.pvc(), &best.snapshot) =>
+        {
+            let undelete = Step::new(deletion.undelete_command(), "keeps the earlier data; then run doctor again");
+            finding
+                .explain(last_good(volume))
+                .explain(["The last backup with the earlier data was deleted, and can expire once you accept the loss."])
+                .with([undelete])
+                .with(accept(volume, kind))
+        }
         Some(kind @ (Kind::Recreated | Kind::Shrunk)) => finding.explain(last_good(volume)).with(
             compare_and_decide(index, volume, kind, &volume.pvc(), accept(volume, kind)),
         ),
@@ -197,6 +208,15 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             }
         },
         Some(Kind::Held) => with_remedy(index, finding.explain([conditions::DATA_IS_KEPT]), source),
+        Some(Kind::HooksMissing) => finding
+            .explain([format!(
+                "The policy's annotation {} has those that were recorded. Anyone with the repository's keys can forge them.",
+                holdfast_api::names::HOOKS_MISSING
+            )])
+            .with(owner.iter().flat_map(|policy| {
+                let accept = Step::new(Command::new("accept").object(policy), "or, if it needs no hooks");
+                [kubectl::edit(policy, "add spec.hooks"), accept]
+            })),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
         Some(kind) if kind == Kind::Inconsistent || (kind == Kind::Late && is_busy) => {
             let note = "add a hook that writes a dump and exclude the database, or set copyMethod: Snapshot";

@@ -81,7 +81,9 @@ fn failed_scan(object: &AnyObject) -> Option<Finding> {
 
 /// Reports an Object Lock setting until the operator has locked the existing backups, or a condition says why it cannot.
 fn pending_lock(object: &AnyObject) -> Option<Finding> {
-    let wanted = object.repository_spec()?.parameters.as_ref()?.object_lock()?;
+    let wanted = object
+        .repository_spec()?
+        .object_lock(object.repository_status()?)?;
     let applied = object.repository_status()?.blob_retention.as_ref();
     if applied.is_some_and(|lock| lock.matches(wanted)) {
         return None;
@@ -94,7 +96,7 @@ fn pending_lock(object: &AnyObject) -> Option<Finding> {
     }
 
     let repository = object.object_name();
-    let message = "The operator has not applied spec.parameters.blobRetention yet, so the backups may not be locked. \
+    let message = "The operator has not applied the Object Lock setting yet, so the backups may not be locked. \
                    The storage can still reject the setting.";
     let describe = kubectl::describe(&repository, "shows Protected Until once the backups are locked");
     Some(Finding::new(Severity::Warning, &repository, Reason::Connecting, message).with([describe]))

@@ -86,7 +86,7 @@ fn has_restore_point(index: &Index<'_>, pvc: &ObjectName) -> bool {
     index
         .backups_of(pvc)
         .iter()
-        .any(|backup| snapshots::is_restore_point(backup))
+        .any(|backup| snapshots::is_available(backup))
 }
 
 /// Whether the finding only describes the stop of one of the `owners`.

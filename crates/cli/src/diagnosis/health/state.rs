@@ -135,6 +135,7 @@ fn label(problem: &Problem) -> &str {
         Some(Kind::Late) => "Late",
         Some(Kind::NoBackup) => "No backup",
         Some(Kind::TestFailing) => "Test failing",
+        Some(Kind::HooksMissing) => "Hooks missing",
         Some(Kind::Stopped) if cause(problem) == Some(Reason::Suspended) => "Suspended",
         Some(Kind::Stopped) => "Stopped",
         Some(Kind::Inconsistent) => "May be inconsistent",

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups};
 use holdfast_cache::health::{PvcState, facts};
+use holdfast_cache::views::SnapshotView;
 use holdfast_core::health::{Health, evaluate};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
 use super::Volume;
-use crate::backups::snapshots;
 use crate::client::object_name::ObjectName;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::stopped;
@@ -73,9 +73,9 @@ fn stopped_volume<'a>(
 /// The record on the PVC names no backup, so this asks the PVC's history.
 fn without_problems(index: &Index<'_>, pvc: &PersistentVolumeClaim, now: Timestamp) -> Health {
     let backups = index.backups_of(&ObjectName::of(pvc)).iter().copied();
-    let views: Vec<_> = backups.flat_map(snapshots::view_of).map(Arc::new).collect();
+    let views: Vec<_> = backups.map(SnapshotView::from).map(Arc::new).collect();
 
-    let mut health = evaluate(&facts(Some(&PvcState::of(pvc)), &views, now), now);
+    let mut health = evaluate(&facts(Some(&PvcState::of(pvc)), &views, [], now), now);
     health.problems.clear();
     health
 }

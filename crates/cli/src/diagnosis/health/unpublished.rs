@@ -27,7 +27,8 @@ pub fn volumes<'a>(index: &Index<'a>, published: &[Volume<'_>], now: Timestamp) 
 
         let key = ObjectKey::new(namespace, &pvc.name);
         let backups = index.backups_of(&pvc).iter().copied();
-        let mut health = snapshots::health(&key, existing.get(&pvc).copied(), backups, now);
+        let binned = index.binned.get(&pvc).map_or(&[][..], Vec::as_slice);
+        let mut health = snapshots::health(&key, existing.get(&pvc).copied(), backups, binned, now);
 
         // This evaluation cannot tell a running Restore from a failed one. A Restore that exists reports for itself.
         health

@@ -17,6 +17,7 @@ use holdfast_api::{
     ClusterRepository, Repository, RepositorySpec, Restore, Snapshot, SnapshotPolicy, conditions, names,
 };
 use holdfast_core::command::Operand as _;
+use holdfast_core::history::Place;
 use holdfast_core::reasons::{Reason, Remedy, Target};
 use kube::Resource;
 
@@ -26,6 +27,7 @@ pub use self::repository::{COPY_ADVICE, take_over, unconnected_copy, unverified_
 use self::runs::RestoreAs;
 use super::index::Index;
 use super::{Finding, Step};
+use crate::backups::snapshots;
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
 use crate::client::text::word;
@@ -42,6 +44,14 @@ pub(super) fn add(index: &Index<'_>, finding: Finding, object: &AnyObject) -> Fi
         vec![describe(jobs, "shows why the delete Jobs fail")]
     } else {
         let mut steps = context.steps(finding.cause.map_or(Remedy::NoCommand, Reason::remedy));
+        // A deleted backup that has a Snapshot again cannot be undeleted.
+        let is_deleted = |backup: &Snapshot| {
+            backup.metadata.namespace.as_deref() == Some(context.namespace)
+                && snapshots::standing(backup).place == Place::Deleted
+        };
+        if finding.cause == Some(Reason::SnapshotsInBin) && index.inventory.iter().any(is_deleted) {
+            steps.splice(..0, context.decide_skipped_backups());
+        }
         steps.extend(context.satisfy_quota(finding.cause));
         if let Some(last) = context.follow_up(finding.cause)
             && steps.iter().all(|step| step.line != last.line)

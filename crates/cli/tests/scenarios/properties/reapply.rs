@@ -150,7 +150,7 @@ impl Outcome {
             .collect();
         let pvc: PersistentVolumeClaim = serde_json::from_value(app.env.get(PVC)).unwrap();
         let policy: SnapshotPolicy = serde_json::from_value(app.env.get(POLICY)).unwrap();
-        let history = history::of_pvc(Some(&pvc), &views, [&policy], app.env.now());
+        let history = history::of_pvc(Some(&pvc), &views, &[], [&policy], app.env.now());
         let losses = history.losses().iter();
 
         Self {

@@ -4,7 +4,8 @@ mod properties;
 
 use crate::deletion::support::*;
 use holdfast_core::deletion::*;
-use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Hold, Rules, Threshold};
+use holdfast_core::history::{Backup, Grade};
+use holdfast_core::recycle_bin::{self, Class, Clock, DEFAULT_WINDOW, Entry, Hold, Need, Rules, Threshold};
 use jiff::SignedDuration;
 
 const DAY: i64 = 86_400;
@@ -23,15 +24,14 @@ fn with_bin(threshold: u32, members: Vec<SnapshotFacts>) -> DeletionQueue {
 fn backup(day: i64) -> Backup {
     Backup {
         ended_at: t(day * DAY),
-        bytes: None,
-        partial: false,
-        lineage_began_at: None,
+        ..Backup::default()
     }
 }
 
 fn entry(day: i64, class: Class, deleted: i64) -> Entry {
     Entry {
         backup: backup(day),
+        need: Need::Unknown,
         class,
         deleted_at: t(deleted),
         expires_at: recycle_bin::expiry(class, t(deleted), DEFAULT_WINDOW),
@@ -117,15 +117,11 @@ fn days_that_keep_a_snapshot_are_no_loss() {
 
 #[test]
 fn last_complete_snapshot_is_held_while_the_source_is_backed_up() {
-    let partial = Backup {
-        partial: true,
-        ..backup(5)
-    };
+    let mut kept = [backup(5)];
+    kept[0].standing.grade = Grade::Partial;
     for backed_up in [true, false] {
         let mut entries = [0, 1].map(|day| entry(day, Class::Routine, 0));
-        recycle_bin::assess(&mut entries, &[partial], RULES, Threshold::NotReached, || {
-            backed_up
-        });
+        recycle_bin::assess(&mut entries, &kept, RULES, Threshold::NotReached, || backed_up);
         assert_eq!(
             entries.map(|e| e.hold),
             [None, backed_up.then_some(Hold::LastSnapshot)]
@@ -186,13 +182,19 @@ fn last_good_backup_is_held_if_the_source_shrank_before_the_deletion() {
     });
     let held = Some(Hold::LastSnapshot);
     recycle_bin::assess(&mut entries, &[], RULES, Threshold::NotReached, || true);
-    assert_eq!(entries.map(|entry| entry.hold), [None, held, None, held]);
+    assert_eq!(
+        entries.each_ref().map(|entry| entry.hold),
+        [None, held, None, held]
+    );
     for (bytes, hold) in [(6, held), (1 << 30, None)] {
         let next = Backup {
             bytes: Some(bytes),
             ..backup(6)
         };
         recycle_bin::assess(&mut entries, &[next], RULES, Threshold::NotReached, || true);
-        assert_eq!(entries.map(|entry| entry.hold), [None, hold, None, None]);
+        assert_eq!(
+            entries.each_ref().map(|entry| entry.hold),
+            [None, hold, None, None]
+        );
     }
 }

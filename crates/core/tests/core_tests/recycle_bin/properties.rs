@@ -1,6 +1,9 @@
 //! Simulates the recycle bin of a repository for a year, hour by hour. The full test tier has 500 sources.
 
-use holdfast_core::recycle_bin::{self, Backup, Class, Clock, DEFAULT_WINDOW, Entry, Loss, Rules, Threshold};
+mod grades;
+
+use holdfast_core::history::Backup;
+use holdfast_core::recycle_bin::{self, Class, Clock, DEFAULT_WINDOW, Entry, Loss, Need, Rules, Threshold};
 use holdfast_core::retention::{Completed, Keep, retain};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
@@ -51,9 +54,7 @@ struct Source {
 fn backup(snapshot: &Completed) -> Backup {
     Backup {
         ended_at: snapshot.ended_at,
-        bytes: None,
-        partial: false,
-        lineage_began_at: None,
+        ..Backup::default()
     }
 }
 
@@ -69,7 +70,6 @@ impl Source {
             id: id.into(),
             group: String::new(),
             ended_at,
-            supplementary: false,
             ..Completed::default()
         });
     }
@@ -77,6 +77,7 @@ impl Source {
     fn delete(&mut self, class: Class, now: Timestamp, wanted: impl FnMut(&mut Completed) -> bool) {
         let deleted = self.live.extract_if(.., wanted).map(|snapshot| Entry {
             backup: backup(&snapshot),
+            need: Need::Unknown,
             class,
             deleted_at: now,
             expires_at: recycle_bin::expiry(class, now, RULES.window),

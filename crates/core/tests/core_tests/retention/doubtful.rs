@@ -1,5 +1,6 @@
 //! Tests that a doubtful backup never takes the place of a good one.
 
+use holdfast_core::history::{Flaw, Standing};
 use holdfast_core::retention::{Completed, Keep, KeepReason, retain};
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
@@ -13,7 +14,10 @@ fn run(doubts: &[bool], keep: &Keep) -> (Vec<Completed>, Vec<Completed>) {
             uid: number.to_string(),
             id: number.to_string().into(),
             ended_at: Timestamp::UNIX_EPOCH + SignedDuration::from_hours(5 * number),
-            doubtful,
+            standing: Standing {
+                flaw: doubtful.then_some(Flaw::Inconsistent),
+                ..Standing::default()
+            },
             ..Completed::default()
         };
         all.push(backup.clone());
@@ -49,7 +53,7 @@ proptest! {
         let day = |backup: &Completed| backup.ended_at.as_second() / 86_400;
         let days = all.chunk_by(|a, b| day(a) == day(b)).rev().take(daily as usize);
         for backups in days.chain([&all[..]]) {
-            let best = backups.iter().rfind(|backup| !backup.doubtful).or(backups.last());
+            let best = backups.iter().rfind(|backup| backup.standing.is_good()).or(backups.last());
             prop_assert!(left.contains(best.unwrap()), "{best:?} is pruned");
         }
         prop_assert_eq!(left.last(), all.last());

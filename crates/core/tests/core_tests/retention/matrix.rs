@@ -109,7 +109,6 @@ fn snapshot(name: &str, ended_at: Timestamp) -> Completed {
         id: format!("id-{name}").into(),
         group: "source".into(),
         ended_at,
-        supplementary: false,
         ..Completed::default()
     }
 }

@@ -1,5 +1,6 @@
 //! Tests snapshot retention.
 
+use holdfast_core::history::Grade;
 use holdfast_core::retention::pruned_by::is_left_over;
 use holdfast_core::retention::recreated::{MAX_RECORDS, Pruned, pruned_at, record_prunes};
 use holdfast_core::retention::{Completed, Keep, KeepReason, Retained, retain};
@@ -16,7 +17,6 @@ fn snapshot(name: &str, ended_at: &str) -> Completed {
         id: format!("id-{name}").into(),
         group: "source".into(),
         ended_at: at(ended_at),
-        supplementary: false,
         ..Completed::default()
     }
 }
@@ -295,7 +295,7 @@ proptest! {
 fn partial_snapshots_do_not_displace_complete_ones() {
     let mut history = days(10);
     for broken in &mut history[4..] {
-        broken.supplementary = true;
+        broken.standing.grade = Grade::Partial;
     }
     let three = Some(3);
     for keep in [

@@ -26,6 +26,7 @@ impl Source {
         Facts {
             volume: Some(self.volume.clone()),
             backups: self.managed.clone(),
+            deleted: Vec::new(),
             sizes: self.sizes.clone(),
             accepted_before: self.accepted_before,
         }

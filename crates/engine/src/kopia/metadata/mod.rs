@@ -91,6 +91,21 @@ pub(super) fn named_by<'a>(backups: impl IntoIterator<Item = &'a SnapshotInfo>) 
         .collect()
 }
 
+/// Whether a newer version may have named metadata in a way that [`named_by`] misses: with another syntax, with another
+/// field, or in another tag whose name starts with [`TAG_METADATA`].
+fn has_unreadable_tag(backup: &SnapshotInfo) -> bool {
+    let understood = Stored::of(backup).map(|stored| serde_json::json!(stored));
+    let is_understood = |value: &str| {
+        value == NONE
+            || serde_json::from_str::<serde_json::Value>(value).is_ok_and(|json| understood == Some(json))
+    };
+    let mut tags = backup
+        .tags
+        .iter()
+        .filter(|(key, _)| key.starts_with(TAG_METADATA));
+    tags.any(|(key, value)| key != TAG_METADATA || !is_understood(value))
+}
+
 impl Manifests {
     /// The metadata snapshots, each with its object ID.
     fn metadata(&self) -> impl Iterator<Item = (&SnapshotInfo, &String)> {
@@ -105,15 +120,28 @@ impl Manifests {
         self.metadata().any(|(_, object)| *object == stored.object)
     }
 
-    /// The metadata snapshots that only the `deleted` backups need. An unreadable backup may need any.
+    /// The metadata snapshots that no backup needs once the `deleted` ones are gone, each with its object ID. No others may
+    /// be deleted. An unreadable backup or tag may need any.
+    pub(super) fn unneeded_metadata(&self, deleted: &BTreeSet<&SnapshotId>) -> Vec<(&SnapshotInfo, &String)> {
+        let all = self.listing.snapshots.iter();
+        let kept = all.filter(|backup| !deleted.contains(&backup.id));
+        if !self.listing.unreadable.is_empty() || kept.clone().any(has_unreadable_tag) {
+            return Vec::new();
+        }
+
+        let needed = named_by(kept);
+        let found = self.metadata().filter(|(_, object)| !needed.contains(*object));
+        found.collect()
+    }
+
+    /// The metadata snapshots that only the `deleted` backups need.
     pub(super) fn metadata_only_of(&self, deleted: &BTreeSet<&SnapshotId>) -> Vec<SnapshotId> {
         let all = self.listing.snapshots.iter();
-        let (deleted, kept): (Vec<_>, Vec<_>) = all.partition(|backup| deleted.contains(&backup.id));
-        let unneeded = &named_by(deleted) - &named_by(kept);
+        let named = named_by(all.filter(|backup| deleted.contains(&backup.id)));
 
-        let found = self.metadata().filter(|(_, object)| unneeded.contains(*object));
-        found
-            .filter(|_| self.listing.unreadable.is_empty())
+        let unneeded = self.unneeded_metadata(deleted).into_iter();
+        unneeded
+            .filter(|(_, object)| named.contains(*object))
             .map(|(info, _)| info.id.clone())
             .collect()
     }

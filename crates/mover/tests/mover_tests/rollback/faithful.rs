@@ -87,7 +87,7 @@ pub(super) fn assert_exact(fixture: &Fixture, taken: &TakenSnapshot) {
 }
 
 /// The IDs of the snapshots that hold metadata.
-fn metadata_snapshots(fixture: &Fixture) -> Vec<String> {
+pub(super) fn metadata_snapshots(fixture: &Fixture) -> Vec<String> {
     let all = manifests(fixture).into_iter();
     all.filter(|manifest| manifest["source"]["userName"] == "holdfast-metadata")
         .map(|manifest| manifest["id"].as_str().unwrap().to_owned())

@@ -1,6 +1,6 @@
 //! Tests that the metadata of a Kopia backup exists for as long as a backup needs it, and no longer.
 
-use super::faithful::{assert_exact, live, with_metadata};
+use super::faithful::{assert_exact, live, metadata_snapshots, with_metadata};
 use super::{succeeded, take};
 use crate::kopia::{binary, kopia, manifests};
 use crate::support::{Fixture, batch, member, random_bytes, source};
@@ -192,6 +192,67 @@ fn metadata_is_deleted_with_its_last_backup_and_never_during_its_backup() {
     assert_eq!(stored(), 1);
     succeeded(fixture.run(maintain(false)));
     assert_eq!(stored(), 0);
+}
+
+/// Adds or removes pins, which act as tags, on the backup with this Snapshot UID.
+fn change_pins(fixture: &Fixture, uid: &str, flag: &str, pins: &[String]) {
+    let mut all = manifests(fixture).into_iter();
+    let backup = all.find(|manifest| manifest["tags"]["tag:holdfast-snapshot"] == uid);
+    let backup = backup.unwrap();
+    let flags: Vec<_> = pins.iter().map(|pin| format!("{flag}={pin}")).collect();
+    let mut arguments = vec!["snapshot", "pin", backup["id"].as_str().unwrap()];
+    arguments.extend(flags.iter().map(String::as_str));
+    kopia(fixture, &arguments);
+}
+
+/// Ways in which a newer version could name the only metadata in the repository: in another syntax, field or tag.
+fn newer_tags(fixture: &Fixture) -> [Vec<String>; 3] {
+    let object = State::of(fixture).stored.pop_first().unwrap();
+    let with_parts = serde_json::json!({
+        "object": "other", "bytes": 1, "digest": "", "changesListings": false, "parts": [object],
+    });
+    [
+        vec![format!("holdfast-metadata:v2/{object}")],
+        vec![format!("holdfast-metadata:{with_parts}")],
+        vec![
+            "holdfast-metadata:none".to_owned(),
+            format!("holdfast-metadata-parts:{object}"),
+        ],
+    ]
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn maintenance_keeps_metadata_that_an_unreadable_tag_may_name() {
+    let fixture = with_metadata(Fixture::with(EngineKind::Kopia));
+    take(&fixture, live(&fixture, "newer"));
+
+    for pins in newer_tags(&fixture) {
+        change_pins(&fixture, "newer", "--add", &pins);
+        succeeded(fixture.run(maintain(false)));
+        assert_eq!(metadata_snapshots(&fixture).len(), 1, "{pins:?}");
+        change_pins(&fixture, "newer", "--remove", &pins);
+    }
+
+    change_pins(&fixture, "newer", "--add", &["holdfast-metadata:none".to_owned()]);
+    succeeded(fixture.run(maintain(false)));
+    assert_eq!(metadata_snapshots(&fixture).len(), 0);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn deletion_keeps_metadata_that_an_unreadable_tag_may_name() {
+    let fixture = with_metadata(Fixture::with(EngineKind::Kopia));
+    let [older, _] = ["older", "newer"].map(|uid| take(&fixture, live(&fixture, uid)));
+    change_pins(&fixture, "newer", "--add", &newer_tags(&fixture)[0]);
+
+    let member = BatchMember {
+        start_time: Some(older.start_time),
+        ..member(&older)
+    };
+    succeeded(fixture.run(batch(vec![member])));
+    assert_eq!(metadata_snapshots(&fixture).len(), 1);
+    assert_eq!(manifests(&fixture).len(), 2);
 }
 
 #[test]

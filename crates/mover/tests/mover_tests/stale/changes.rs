@@ -2,10 +2,12 @@
 
 use crate::kopia::{connect, manifests};
 use crate::kopia_commands::run_and_record;
+use crate::replication::replicate;
 use crate::restores::restore_item;
-use crate::support::{Fixture, Run, on_both_engines};
+use crate::support::{Fixture, Run, batch, member, on_both_engines, source};
 use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
 use holdfast_protocol::metadata::BackupMetadata;
+use holdfast_protocol::replication::{DeleteExtra, Replicated, snapshot_key};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
@@ -265,6 +267,33 @@ fn backup_that_lacks_a_file_is_repeated() {
     fixture.assert_restored("");
     connect(fixture);
     assert_eq!(manifests(fixture).len(), 1);
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn replaced_attempt_in_the_copy_stops_no_replication() {
+    for is_pruned in [false, true] {
+        let fixture = &Fixture::with(EngineKind::Kopia);
+        // The attempts start in different seconds, so that the key of one does not name the other.
+        let copy_or_hide = "if [ -e ../attempts ]; then cp -a ../repository ../copy; sleep 1; \
+                            else touch ../attempts; mv sub/b ..; fi";
+        let script = around_create(fixture, copy_or_hide, "[ ! -e ../b ] || mv ../b sub");
+        let taken = run(fixture, item(fixture, "uid", false), &script)
+            .taken()
+            .remove(0);
+        assert!(fixture.path("copy").exists());
+
+        let mut rules = DeleteExtra::default();
+        if is_pruned {
+            assert_eq!(fixture.run(batch(vec![member(&taken)])).result_codes(), "D");
+            rules.deleted.insert(snapshot_key(&source(), taken.start_time));
+        }
+        let result = replicate(fixture, Some(rules));
+        assert!(
+            matches!(result, Replicated::Copied { .. }),
+            "{is_pruned}: {result:?}"
+        );
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::jobs::Output;
 use crate::repository_state::snapshot_status::{VanishedEvent, mark_vanished};
+use holdfast_core::history::Place;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::short_id;
 use jiff::Timestamp;
@@ -63,7 +64,7 @@ fn missing(view: &SnapshotView, output: &Output, others: &[Arc<SnapshotView>]) -
             let id = other.snapshot_id().map(|id| short_id(id));
             id.is_some_and(|id| vanished.iter().any(|missing| missing == id))
         })
-        .filter(|other| !other.is_vanished())
+        .filter(|other| other.place() != Place::Vanished)
         .cloned()
         .collect()
 }

@@ -8,8 +8,8 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::repository_state::batch_log::BatchLog;
-use holdfast_api::approval::Approval;
 use holdfast_api::{RepositoryReplication, conditions};
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::replication::{DELETED_LIMIT, DeleteExtra, digest, snapshot_key};
 use holdfast_runtime::store::{Key, Record};
@@ -55,7 +55,7 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
         let snapshots = ctx.cache.snapshots_of_policy(&key);
         if let Some(view) = snapshots
             .iter()
-            .find(|s| s.is_vanished() && ctx.cache.could_belong_to(s, &queue))
+            .find(|s| s.place() == Place::Vanished && ctx.cache.could_belong_to(s, &queue))
         {
             return Some(format!(
                 "the data of Snapshot {} is missing from the source",
@@ -118,9 +118,6 @@ pub async fn record_deletions(
     Ok(Some(DeleteExtra {
         withheld: false,
         deleted: deleted.into_keys().collect(),
-        approved: Approval::DestinationDeletion
-            .value(&replication.metadata)
-            .map(str::to_owned),
     }))
 }
 

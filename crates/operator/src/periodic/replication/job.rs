@@ -4,6 +4,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::{self, Mover, Owner, StartError};
+use holdfast_api::approval::Approval;
 use holdfast_api::replication::SyncOptions;
 use holdfast_api::{RepositoryReplication, RepositoryReplicationSpec};
 use holdfast_protocol::replication::{DESTINATION_DIR, DeleteExtra, Replication};
@@ -44,6 +45,7 @@ pub async fn mover(
     jobs::check_storage(ctx, storage, &key.namespace).await?;
 
     let (destination, mount) = jobs::second_storage(storage, "destination", DESTINATION_DIR)?;
+    let last_run = replication.status.as_ref().and_then(|s| s.last_run.as_ref());
     let operation = Operation::Replicate(Box::new(Replication {
         destination,
         mount: DESTINATION_DIR.to_owned(),
@@ -51,6 +53,10 @@ pub async fn mover(
         times: times == Some(true),
         must_exist: must_exist == Some(true),
         delete_extra,
+        stopped: last_run.is_some_and(|run| run.approval_token.is_some()),
+        approved: Approval::DestinationDeletion
+            .value(&replication.metadata)
+            .map(str::to_owned),
     }));
 
     let mut mover = Mover::new(ctx, source, Owner::of(replication), name, operation);

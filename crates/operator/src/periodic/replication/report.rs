@@ -50,7 +50,8 @@ pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &Mo
         reason: reason.to_string(),
         approval_token: match result {
             Ok(Replicated::Missing { token, .. }) => Some(token),
-            Ok(Replicated::Copied { .. }) | Err(_) => None,
+            Ok(Replicated::Copied { .. }) => None,
+            Err(_) => previous.approval_token,
         },
         message: message.clone(),
     });
@@ -91,9 +92,8 @@ fn describe(
         (Ok(Replicated::Missing { count, first, token }), _) => (
             Reason::SourceSnapshotsMissing,
             format!(
-                "Replication is stopped, because the source lost {count} backups that Holdfast did not \
-                 delete, including ID {first}. The destination still has them. To remove them there too and \
-                 resume: {}",
+                "Replication is stopped, because the source lost {count} backups, including ID {first}. The \
+                 destination still has them. To remove them there too and resume: {}",
                 Approval::DestinationDeletion.command(
                     Some(&key.namespace),
                     &format!("repositoryreplication/{}", key.name),

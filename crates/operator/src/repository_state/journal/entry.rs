@@ -46,6 +46,12 @@ pub struct Entry {
     /// The snapshot was in the recycle bin for this cause, and its DeletedSnapshot was lost.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binned: Option<Cause>,
+    /// Whether a user deleted the snapshot. An undelete stores `false`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<bool>,
+    /// The backup failed, because a pod restarted between its hooks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
     /// The recent sizes and the exemptions of the snapshot's lineage, from the status of its deleted policy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<Box<SourceSizes>>,
@@ -64,10 +70,16 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// Whether the entry records no removal of an object, and only adds a pin or sizes to any entry that does.
+    /// Whether the entry records no removal of an object, and only adds facts to any entry that does.
     #[must_use]
     pub fn is_amendment(&self) -> bool {
         self.snapshot_uid.is_empty()
+    }
+
+    /// Whether a user deleted the snapshot, and has not undeleted it.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.deleted.unwrap_or(self.binned == Some(Cause::External))
     }
 
     /// Whether both entries have the same object and settings, ignoring timestamps.
@@ -78,6 +90,8 @@ impl Entry {
             && self.policy_uid == other.policy_uid
             && self.snapshot_uid == other.snapshot_uid
             && self.binned == other.binned
+            && self.deleted == other.deleted
+            && self.failed == other.failed
             && self.sizes == other.sizes
     }
 
@@ -96,6 +110,8 @@ impl Entry {
             cascade: last_removal.cascade && (older.cascade || older.is_amendment()),
             snapshot_uid: last_removal.snapshot_uid.clone(),
             binned: last_removal.binned,
+            deleted: newer.deleted.or(older.deleted),
+            failed: newer.failed || older.failed,
             policy_uid: newer.policy_uid.or(older.policy_uid),
             sizes: newer.sizes.or(older.sizes),
             unpins: false,

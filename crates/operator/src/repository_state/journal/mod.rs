@@ -4,7 +4,7 @@
 //!
 //! The deletion controller calls [`record`] before it removes a finalizer, and repository scans read a [`Journal`].
 //! The journal also has what would otherwise be lost with other objects: a deleted policy's exemptions, the pin of a
-//! discovered Snapshot, and the cause in a lost entry of the recycle bin.
+//! discovered Snapshot, the cause in a lost entry of the recycle bin, and that a backup was deleted by a user or has failed.
 //! Entries are stored in ConfigMaps. If a write failed (noted in the repository's Lease) or a ConfigMap named in the
 //! repository's status is missing, the journal is incomplete and nothing is adopted, until a user accepts the loss or
 //! every snapshot has an object again.

@@ -29,6 +29,26 @@ pub struct NewEntry {
     pub entry: Entry,
 }
 
+impl NewEntry {
+    /// An [amendment](Entry::is_amendment) that is written now.
+    #[must_use]
+    pub fn amendment(
+        ctx: &Context,
+        unique_id: &RepositoryId,
+        snapshot_id: &SnapshotId,
+        entry: Entry,
+    ) -> Self {
+        Self {
+            unique_id: unique_id.clone(),
+            snapshot_id: snapshot_id.clone(),
+            entry: Entry {
+                at: Some(ctx.clock.now()),
+                ..entry
+            },
+        }
+    }
+}
+
 /// The result of [`record`].
 #[derive(Debug, Default)]
 pub struct WriteReport {

@@ -2,10 +2,11 @@
 
 use super::newer;
 use crate::cache::keys::ObjectKey;
-use crate::restore::{destination::Target, facts::RestoreFacts};
+use crate::restore::destination::Target;
+use crate::restore::facts::{NewerBackup, RestoreFacts};
 use crate::{context::Context, provenance::is_accepted};
 use holdfast_core::history::choice::{DoubtKind, choose};
-use holdfast_core::history::{PvcHistory, Request};
+use holdfast_core::history::{Grade, PvcHistory, Request};
 use jiff::SignedDuration;
 
 /// PVCs that are created within this time are restored together.
@@ -85,7 +86,17 @@ pub fn observe(
 
     let questions = questions.into_iter().map(|(text, run)| {
         let other = run.get(&history.pvc).filter(|other| other.run != newest.run);
-        text + &other.map_or(String::new(), |other| newer::offer(facts, &other.backup.name)) + " "
+        let offer = other.map(|other| {
+            if other.backup.standing.is_available_as(Grade::Partial) {
+                newer::offer(facts, &other.backup.name)
+            } else {
+                format!(
+                    " {}",
+                    NewerBackup::of(ctx, other, facts.source_namespace()).description
+                )
+            }
+        });
+        text + &offer.unwrap_or_default() + " "
     });
     Some((questions.collect(), choice.good_note(&history.pvc)))
 }

@@ -9,7 +9,7 @@ use crate::restore::facts::{NewerBackup, Outcome, RestoreFacts};
 use crate::restore::step::RestoreStep;
 use holdfast_api::restore::OnMissingSnapshot;
 use holdfast_core::command::Command;
-use holdfast_core::history::{Entry, Flaw, PvcHistory, State};
+use holdfast_core::history::{Entry, Flaw, Place, PvcHistory};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, is_exact_time};
 use holdfast_protocol::restore::OtherSnapshot;
@@ -20,15 +20,15 @@ impl NewerBackup {
     /// Describes an entry of a history in `namespace`.
     pub fn of(ctx: &Context, entry: &Entry, namespace: &str) -> Self {
         let local = ObjectKey::new(namespace, &entry.backup.name);
-        let stored_in = if entry.state == State::InBin && ctx.cache.bin_entry(&local).is_none() {
+        let stored_in = if entry.place() == Place::InBin && ctx.cache.bin_entry(&local).is_none() {
             ctx.settings.namespace.as_str()
         } else {
             namespace
         };
 
         let identity = &entry.identity;
-        let (reason, details) = match (&entry.state, &entry.cluster) {
-            (State::InBin | State::Terminating, _) => {
+        let (reason, details) = match (entry.place(), &entry.cluster) {
+            (Place::InBin | Place::Terminating | Place::Deleting, _) => {
                 let undelete = Command::new("undelete")
                     .arg(entry.argument())
                     .namespace(stored_in);
@@ -37,18 +37,22 @@ impl NewerBackup {
                     format!("was deleted. To restore it, run `{undelete}`."),
                 )
             }
-            (State::Unreachable(remedy), _) => (
-                Reason::RepositoryNotFound.into(),
-                format!("is unreachable. {remedy}"),
+            (Place::Deleted, _) => (
+                RestoreReason::InBin,
+                "is intact, but a user deleted it.".to_owned(),
             ),
-            (State::Available, _) if entry.backup.flaw == Some(Flaw::Misdated) => {
+            (Place::Unreachable | Place::Vanished, _) => (
+                Reason::RepositoryNotFound.into(),
+                format!("is unreachable. {}", entry.reconnection),
+            ),
+            (Place::Available, _) if entry.backup.standing.flaw == Some(Flaw::Misdated) => {
                 (RestoreReason::InDoubt, "is dated in the future.".to_owned())
             }
-            (State::Available, Some(cluster)) => (
+            (Place::Available, Some(cluster)) => (
                 RestoreReason::OtherIdentity,
                 format!("has the identity {identity}, and is from cluster {cluster}."),
             ),
-            (State::Available, None) => (
+            (Place::Available, None) => (
                 RestoreReason::OtherIdentity,
                 format!("has the identity {identity}."),
             ),
@@ -58,7 +62,8 @@ impl NewerBackup {
             started_at: entry.started_at(),
             reason,
             description: format!("The backup {entry} {details}"),
-            snapshot: (entry.state == State::Available).then(|| entry.backup.name.clone()),
+            snapshot: matches!(entry.place(), Place::Available | Place::Deleted)
+                .then(|| entry.backup.name.clone()),
         }
     }
 

@@ -9,7 +9,8 @@ use crate::restore::facts::{Outcome, RestoreFacts};
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::listing::{Listing, awaiting_scan};
 use holdfast_api::restore::FromPolicy;
-use holdfast_core::history::{Entry, Flaw, PvcHistory, Request};
+use holdfast_core::history::{Entry, Flaw, Place, PvcHistory, Request};
+use holdfast_core::restore::is_exact_time;
 use holdfast_protocol::work::SourceId;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -28,7 +29,11 @@ pub fn of_snapshot(
     });
     match (reader, cache.resolve(view)) {
         (Some(reader), _) => Some(reader.key.clone()),
-        (None, ResolvedTo::Repository(key)) if !view.is_unreachable() => Some(key),
+        (None, ResolvedTo::Repository(key))
+            if !conditions::is_true(view.conditions(), conditions::UNREACHABLE) =>
+        {
+            Some(key)
+        }
         (None, _) => None,
     }
 }
@@ -176,10 +181,18 @@ fn is_candidate(view: &SnapshotView, spec: &FromPolicy, history: &PvcHistory, so
         }
     });
 
-    let is_misdated =
-        |entry: &Entry| entry.backup.flaw == Some(Flaw::Misdated) && is_snapshot_of(view, entry);
-    let is_selectable = view.is_regular() && !history.entries.iter().any(is_misdated);
+    let is_skipped = |entry: &Entry| is_snapshot_of(view, entry) && needs_choice(entry, spec);
+    let is_selectable = view.standing(None).is_in_history() && !history.entries.iter().any(is_skipped);
     is_of_source && is_selectable && spec.as_of.is_none_or(|time| view.data_time() <= time)
+}
+
+/// Whether `spec` passes over the backup of this Snapshot. Its exact time selects a deleted one, as in the recycle bin.
+pub fn needs_choice(entry: &Entry, spec: &FromPolicy) -> bool {
+    let is_named = spec
+        .as_of
+        .is_some_and(|time| is_exact_time(time, entry.data_time()));
+    entry.backup.standing.flaw == Some(Flaw::Misdated)
+        || (matches!(entry.place(), Place::Deleted | Place::Terminating) && !is_named)
 }
 
 fn is_snapshot_of(view: &SnapshotView, entry: &Entry) -> bool {

@@ -1,10 +1,10 @@
 //! Resolves a Restore's `spec.source` to a specific snapshot, or to a query for a lookup Job.
 
 use super::{access, doubt, newer, repository};
-use crate::cache::Cache;
 use crate::cache::history::is_namesake;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Cache, standing};
 use crate::context::{Context, Error};
 use crate::identity::{self, IdentityOrigin};
 use crate::repository_state::access::find as find_repository;
@@ -19,7 +19,7 @@ use holdfast_api::names::ALLOW_SKIPPED_BACKUPS;
 use holdfast_api::restore::{FromIdentity, FromPolicy, RecordedSource, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
-use holdfast_core::history::{Entry, Flaw, Request, State};
+use holdfast_core::history::{Entry, Grade, Place, Request};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, is_exact_time};
@@ -328,17 +328,28 @@ fn search_history(
     // Its exact time selects a backup even in the recycle bin.
     let entries = binned::entries_of_source(cache, searched, namespace, search.source.clone());
     let (named, skipped): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| {
-        let times = spec.as_of.zip(entry.start_if_usable().and(entry.data_time()));
-        times.is_some_and(|(as_of, data_time)| is_exact_time(as_of, data_time))
+        let times = spec.as_of.zip(entry.data_time());
+        standing::of_entry(entry, None).is_in_history()
+            && times.is_some_and(|(as_of, data_time)| is_exact_time(as_of, data_time))
     });
-    let binned = skipped
+    let (passed_over, others): (Vec<_>, Vec<_>) = history
+        .entries
         .iter()
-        .map(|entry| work::short_id(&entry.spec.snapshot.id).to_owned());
+        .rev()
+        .partition(|entry| repository::needs_choice(entry, spec));
+    // Two Snapshots can record one backup.
+    let others: BTreeSet<_> = others.iter().map(|entry| &entry.backup.id).collect();
+    let binned = passed_over
+        .iter()
+        .map(|entry| &entry.backup.id)
+        .filter(|id| !others.contains(id))
+        .chain(skipped.iter().map(|entry| &entry.spec.snapshot.id))
+        .map(|id| work::short_id(id).to_owned());
 
     let source = search.source;
     let wanted = SnapshotQuery {
         binned: binned.take(MAX_BINNED).collect(),
-        failed: failed_ids(cache, &policy, &history.entries),
+        failed: failed_ids(cache, pvc),
         offset: search.offset,
         as_of: spec.as_of,
         // If the policy was renamed or moved, its old snapshots must prevent an empty volume.
@@ -348,7 +359,7 @@ fn search_history(
 
     let is_certain = named.is_empty() && Listing::of(&searched.status, namespace).is_complete();
     let policies = cache.policies_of(&cache.queue_of(&searched.key));
-    let is_available = |entry: &&Entry| entry.state == State::Available;
+    let is_available = |entry: &&Entry| entry.place() == Place::Available;
     let (doubts, last_good) = doubt::observe(ctx, facts, &history, request).unwrap_or_default();
     let query = Query {
         doubts,
@@ -389,15 +400,15 @@ fn named_repository(facts: &RestoreFacts) -> Option<RepositoryKey> {
     keys::resolve(facts.restore.spec.repository.as_ref()?, facts.namespace())
 }
 
-/// The shortened IDs of the policy's failed Snapshots that have data, and of the misdated `entries`.
-fn failed_ids(cache: &Cache, policy: &ObjectKey, entries: &[Entry]) -> Vec<String> {
-    let all = cache.snapshots_of_policy(policy);
-    let failed = all
+/// The shortened IDs of the PVC's backups that failed after they were stored.
+fn failed_ids(cache: &Cache, pvc: &ObjectKey) -> Vec<String> {
+    let mut failed = cache.snapshots_of_pvc(pvc, &BTreeSet::new());
+    failed.retain(|view| view.grade() <= Grade::Restarted);
+    failed.sort_by_key(|view| std::cmp::Reverse(view.started_at()));
+    let ids = failed
         .iter()
-        .filter(|view| view.phase() == Some(SnapshotPhase::Failed));
-    let misdated = entries.iter().filter(|it| it.backup.flaw == Some(Flaw::Misdated));
-    let ids = failed.filter_map(|view| view.snapshot_id());
-    let ids = ids.chain(misdated.map(|it| &it.backup.id)).take(MAX_FAILED);
+        .filter_map(|view| view.snapshot_id())
+        .take(MAX_FAILED);
     ids.map(|id| work::short_id(id).to_owned()).collect()
 }
 

@@ -418,7 +418,7 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
             r["metadata"]["annotations"][names::ALLOW_DESTINATION_DELETION] = json!(reason)
         });
         reconcile(&fixture).await;
-        assert_eq!(input(&fixture)["deleteExtra"]["approved"], reason);
+        assert_eq!(input(&fixture)["approved"], reason);
         assert_eq!(finish(&fixture, result).await, reason);
         let status = status(&fixture);
         let failed = reason != "Succeeded";
@@ -434,5 +434,28 @@ async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
         );
         let next: Timestamp = status["nextScheduledAt"].as_str().unwrap().parse().unwrap();
         assert!(!failed || next.duration_since(Timestamp::now()).as_mins() < 5);
+    }
+}
+
+#[tokio::test]
+async fn stop_without_delete_extra_outlasts_a_failure_and_ends_with_a_copy() {
+    let fixture = kopia_fixture();
+    create(&fixture, json!({ "sync": {} }));
+    let missing = json!({ "missing": { "count": 2, "first": "id", "token": "abc" } });
+    let runs = [
+        (false, missing),
+        (true, json!("garbled")),
+        (true, copied(0)),
+        (false, copied(0)),
+    ];
+    for (number, (is_stopped, result)) in runs.into_iter().enumerate() {
+        let token = number.to_string();
+        fixture.server.edit(PATH, |r| {
+            r["metadata"]["annotations"][names::ALLOW_DESTINATION_DELETION] = json!(token);
+        });
+        reconcile(&fixture).await;
+        assert_eq!(input(&fixture)["stopped"], is_stopped, "{number}");
+        assert_eq!(input(&fixture)["approved"], token);
+        finish(&fixture, result).await;
     }
 }

@@ -400,6 +400,50 @@ async fn object_locks_are_extended_when_due_even_during_a_hold() {
     assert_eq!(probe(None).await, json!({ "blobRetention": ["none", 0] }));
 }
 
+#[tokio::test]
+async fn stored_object_locks_are_extended_only_if_the_repository_is_writable() {
+    let fixture = kopia_on_s3();
+    // Runs one bootstrap Job whose result has these fields, and returns its settings.
+    let probe = async |mut result: Value| {
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["health"] = json!({ "lastProbeAt": LONG_AGO });
+            r["status"]["connection"]["connectedAt"] = json!(LONG_AGO);
+            r["status"]["catalog"] = json!({ "lastRefreshAt": jiff::Timestamp::now() });
+        });
+        fixture.reconcile_repository().await;
+        let spec = crate::jobs::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
+        (result["created"], result["snapshots"]) = (json!(false), json!(0));
+        fixture.connects_with(result).await;
+        spec["repository"]["kopia"].clone()
+    };
+    let status = || fixture.nas()["status"]["blobRetention"].clone();
+    let stored = json!({ "blobRetention": ["COMPLIANCE", 360_000] });
+    let extend = json!({ "extendLocksSeconds": 3600 });
+
+    set_mode(&fixture, "ReadOnly");
+    for _ in 0..2 {
+        assert_eq!(probe(stored.clone()).await, Value::Null);
+    }
+
+    set_mode(&fixture, "ReadWrite");
+    let mut extended = stored.clone();
+    extended["protectedUntil"] = json!(jiff::Timestamp::now() + jiff::SignedDuration::from_hours(100));
+    assert_eq!(probe(extended).await, extend, "sets no parameter");
+    assert_eq!(status()["periodSeconds"], 360_000);
+
+    let protected = status();
+    for result in [json!({ "parametersRefused": "no answer" }), stored] {
+        assert_eq!(probe(result).await, Value::Null);
+        assert_eq!(status(), protected);
+    }
+
+    // Another client shortens the period, and then turns the locks off.
+    probe(json!({ "blobRetention": ["COMPLIANCE", 86_400] })).await;
+    assert_eq!(status(), Value::Null);
+    assert_eq!(probe(json!({})).await, extend);
+    assert_eq!(probe(json!({})).await, Value::Null);
+}
+
 fn set_mode(fixture: &Fixture, mode: &str) {
     fixture
         .server

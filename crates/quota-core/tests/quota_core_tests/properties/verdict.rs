@@ -195,7 +195,6 @@ impl World {
             uid: name,
             group: source.to_string(),
             ended_at: t(self.now),
-            supplementary: false,
             ..Completed::default()
         }
     }

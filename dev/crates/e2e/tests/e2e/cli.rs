@@ -214,7 +214,7 @@ async fn held_deletions_are_listed_and_approval_deletes() -> Result<()> {
         [
             "4 backups will be deleted at once",
             "REMAINING",
-            "No backup remains for 1 of 1 PVCs",
+            "No good backup remains for 1 of 1 PVCs",
             "--yes"
         ]
         .iter()

@@ -202,7 +202,7 @@ fn check(state: &NamespaceState, planned: &PolicyPlan, settings: &AutoProtect, n
             .policy_of_workload(&state.namespace, &workload.name)
     });
     ensure!(
-        policies_of_workload.all(|policy| policy.spec.hooks.is_none()),
+        policies_of_workload.all(|policy| policy.intended_hooks().is_none()),
         "its workload's policy has hooks, which a second policy would lack"
     );
     Ok(())

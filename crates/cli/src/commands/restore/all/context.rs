@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use holdfast_api::Snapshot;
+use holdfast_cache::standing;
 use holdfast_core::command::Command;
 use jiff::Timestamp;
 
@@ -138,7 +139,8 @@ impl Recovery<'_> {
 
         // The time in a printed command must not hide a newer backup that this command asks about.
         let deleted = all.iter().flat_map(|objects| &objects.deleted);
-        let starts = deleted.filter_map(|entry| entry.start_if_usable());
+        let counted = deleted.filter(|entry| standing::of_entry(entry, None).is_in_history());
+        let starts = counted.filter_map(|entry| entry.spec.snapshot.timing.start_time);
         self.backups.newest = starts.fold(self.backups.newest, Timestamp::max);
         Ok(all)
     }

@@ -10,7 +10,9 @@ use holdfast_api::catalog::{
 };
 use holdfast_api::listing::{Listing, UsableRepository};
 use holdfast_api::{ClusterRepository, Repository, Snapshot, health};
+use holdfast_cache::views::SnapshotView;
 use holdfast_core::command::Command;
+use holdfast_core::history::Grade;
 use holdfast_core::{history, units};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
@@ -239,13 +241,16 @@ impl Backups {
         for (namespace, backups) in &self.snapshots {
             for view in backups
                 .iter()
-                .flat_map(snapshots::view_of)
-                .filter(|view| view.is_regular())
+                .map(SnapshotView::from)
+                .filter(|view| view.standing(None).is_in_history())
             {
                 let start = view.started_at();
                 self.newest = self.newest.max(start);
 
-                if let Some(pvc) = view.pvc().filter(|_| view.is_usable()) {
+                if let Some(pvc) = view
+                    .pvc()
+                    .filter(|_| view.standing(None).is_available_as(Grade::Partial))
+                {
                     let oldest = self
                         .oldest_by_pvc
                         .entry((namespace.clone(), pvc.to_owned()))

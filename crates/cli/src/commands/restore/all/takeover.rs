@@ -134,7 +134,7 @@ fn would_prune(repository: &str, plans: &[Plan<'_>]) -> bool {
                     && snapshots::pvc(s).is_some_and(|pvc| pvcs.contains(&pvc))
             });
             !policy.annotations().contains_key(names::RECOVERED)
-                && count_pruned(policy.spec.retention.as_ref(), backups) > 0
+                && count_pruned(policy.spec.retention.as_ref(), backups, &objects.pvcs) > 0
         })
     })
 }

@@ -126,6 +126,87 @@ async fn forged_settings_are_applied_only_after_their_content_is_confirmed() {
     assert_snapshot!(format!("{pasted}\n{confirmed}"));
 }
 
+const NO_HOOKS: &str = "Error HooksMissing";
+
+/// Recovers a policy whose backups record these settings, and confirms none.
+async fn recover_unconfirmed(settings: &Value) -> TestEnv {
+    let old = TestEnv::protected().await;
+    forge(&old, "shop", settings);
+    let env = rebuild(&old, "").await;
+    env.ok(RECOVER).await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env
+}
+
+/// Takes a backup, loses the cluster, and recovers again.
+async fn recover_again(old: &TestEnv) -> TestEnv {
+    old.advance("1m").await;
+    old.ok("backup wiki").await;
+    let env = rebuild(old, "").await;
+    env.ok(RECOVER).await;
+    env.add_application("shop", "wiki", &["data"]).await;
+    env
+}
+
+#[tokio::test(start_paused = true)]
+async fn policy_without_its_hooks_backs_up_and_has_an_error_until_they_are_added() {
+    let hooks = dangerous()["hooks"].take();
+    let first = recover_unconfirmed(&json!({ "hooks": hooks, "files": { "ignoreRules": ["/db"] } })).await;
+    first.ok("backup wiki").await;
+    assert_eq!(first.findings("").await, [NO_HOOKS]);
+    first.run("status").await.assert_has("Hooks missing");
+    first
+        .run("rollback wiki --yes")
+        .await
+        .assert_has("only a database dump");
+
+    // The newest backups are those of the policy without hooks.
+    let env = recover_again(&first).await;
+    assert_eq!(env.findings("").await, [NO_HOOKS]);
+    env.answer("restore --all --original-gone", &["yes"]).await;
+    assert_eq!(env.get("snapshotpolicies/wiki")["spec"]["hooks"], hooks);
+    assert!(!env.findings("").await.contains(&NO_HOOKS.to_owned()));
+
+    env.put("snapshotpolicies/wiki", json!({ "spec": { "hooks": null } }));
+    assert_eq!(env.findings("").await, [""; 0], "removed on purpose");
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepted_lack_of_hooks_outlasts_later_recoveries() {
+    let env = recover_unconfirmed(&json!({ "hooks": dangerous()["hooks"] })).await;
+    assert_eq!(env.findings("").await, [NO_HOOKS]);
+
+    let accepted = env.ok(&env.run("doctor").await.command("accept")).await;
+    accepted.assert_has("without its hooks");
+    env.ok("doctor").await;
+    env.ok(RECOVER).await;
+    assert_eq!(env.findings("").await, [""; 0]);
+    assert_eq!(recover_again(&env).await.findings("").await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn hooks_whose_content_is_not_recorded_are_missing_too() {
+    let mut large = dangerous()["hooks"].take();
+    large["beforeSnapshot"][0]["workloadExec"]["command"] = json!(["x".repeat(16_000), "x".repeat(16_000)]);
+    let record = serde_json::from_value(
+        json!({ "policy": "wiki", "schedules": [{ "cron": "@daily" }], "hooks": large }),
+    )
+    .unwrap();
+    let too_large =
+        serde_json::from_str(&holdfast_api::protection::RecordedProtection::encode(record)).unwrap();
+    let unknown = json!({ "hooks": { "beforeSnapshot": [{ "ofALaterVersion": {} }] } });
+
+    for settings in [too_large, unknown] {
+        let env = recover_unconfirmed(&settings).await;
+        assert_eq!(env.findings("").await, [NO_HOOKS], "{settings}");
+        assert_eq!(
+            recover_again(&env).await.findings("").await,
+            [NO_HOOKS],
+            "{settings}"
+        );
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn printed_test_command_takes_only_the_script_from_the_backup() {
     let old = TestEnv::protected().await;

@@ -1,0 +1,142 @@
+//! Builds the [`Standing`] of a backup from a Snapshot, an entry of the recycle bin or a listing. No other code decides
+//! how good a backup is (`docs/design/history.md#good-backups`).
+//!
+//! A standing is computed on demand, because storing one for each Snapshot would cost memory. Without its PVC, a backup has
+//! only the acceptance that it has recorded itself.
+
+use crate::health::PvcState;
+use crate::views::SnapshotView;
+use holdfast_api::DeletedSnapshot;
+use holdfast_api::conditions::{self, HasConditions as _};
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::history::{Flaw, Grade, Place, Standing, is_future};
+use holdfast_protocol::chunks::ListedSnapshot;
+use jiff::Timestamp;
+
+/// The grade of a stored backup.
+fn grade(has_restarted: bool, is_safety: bool, is_partial: bool) -> Grade {
+    match (has_restarted, is_safety, is_partial) {
+        (true, _, _) => Grade::Restarted,
+        (false, true, _) => Grade::Safety,
+        (false, false, true) => Grade::Partial,
+        (false, false, false) => Grade::Complete,
+    }
+}
+
+fn assemble(grade: Grade, flaw: Option<Flaw>, place: Place, pvc: Option<&PvcState>) -> Standing {
+    let flaw = flaw.filter(|_| grade >= Grade::Partial);
+    Standing { grade, flaw, place }.accepting_inconsistency(pvc.is_some_and(|pvc| pvc.accepts_inconsistency))
+}
+
+/// The standing of a backup in the recycle bin.
+#[must_use]
+pub fn of_entry(entry: &DeletedSnapshot, pvc: Option<&PvcState>) -> Standing {
+    let binned = &entry.spec.snapshot;
+    let place = if binned.vanished {
+        Place::Vanished
+    } else if entry.has_delete_job() {
+        Place::Deleting
+    } else {
+        Place::InBin
+    };
+
+    let flaw = Flaw::of(
+        corrected_time_of_entry(entry).is_some(),
+        binned.stats.iter().any(|stats| stats.changed_database.is_some()),
+        binned.provenance.as_deref(),
+    );
+    let grade = grade(
+        binned.restarted_pod.is_some(),
+        binned.safety_backup,
+        binned.partial,
+    );
+    assemble(grade, flaw, place, pvc)
+}
+
+/// Like [`SnapshotView::corrected_time`]. An entry has the corrected time of its Snapshot as its end.
+pub(crate) fn corrected_time_of_entry(entry: &DeletedSnapshot) -> Option<Timestamp> {
+    let binned = &entry.spec.snapshot;
+    let seen_at = entry.ended_at().min(binned.deleted_at);
+    is_future(binned.timing.start_time?, seen_at).then_some(seen_at)
+}
+
+/// The standing of a listed backup. Only a Snapshot knows when Holdfast first saw a backup, so none is misdated.
+#[must_use]
+pub fn of_listed(listed: &ListedSnapshot) -> Standing {
+    let tag = &listed.metadata;
+    let flaw = Flaw::of(false, tag.changed_database.is_some(), tag.provenance.as_deref());
+    assemble(
+        grade(tag.inconsistent, tag.safety, listed.partial),
+        flaw,
+        Place::Available,
+        None,
+    )
+}
+
+impl SnapshotView {
+    #[must_use]
+    pub fn standing(&self, pvc: Option<&PvcState>) -> Standing {
+        let flaw = Flaw::of(
+            self.corrected_time().is_some(),
+            self.changed_database().is_some(),
+            self.status
+                .as_ref()
+                .and_then(|status| status.provenance.as_deref()),
+        );
+        assemble(self.grade(), flaw, self.place(), pvc)
+    }
+
+    /// The [`Standing::grade`].
+    #[must_use]
+    pub fn grade(&self) -> Grade {
+        let has_restarted =
+            self.restarted_pod().is_some() || self.discovered().is_some_and(|it| it.inconsistent);
+        let has_failed = matches!(self.phase(), Some(SnapshotPhase::Failed | SnapshotPhase::Unknown));
+        if self.snapshot_id().is_none() || (has_failed && !has_restarted) {
+            return Grade::Unusable;
+        }
+
+        let compatible = conditions::get(self.conditions(), conditions::SECURITY_CONTEXT_COMPATIBLE);
+        let is_partial = compatible.is_some_and(|condition| condition.status == "False");
+        grade(has_restarted, self.is_safety_backup(), is_partial)
+    }
+
+    /// The [`Standing::place`].
+    #[must_use]
+    pub fn place(&self) -> Place {
+        let deletion = self.status.as_ref().and_then(|status| status.deletion.as_ref());
+        if conditions::is_true(self.conditions(), conditions::VANISHED) {
+            Place::Vanished
+        } else if deletion.is_some_and(|deletion| deletion.job.is_some() && deletion.outcome.is_none()) {
+            Place::Deleting
+        } else if conditions::is_true(self.conditions(), conditions::UNREACHABLE) {
+            Place::Unreachable
+        } else if self.metadata.deletion_timestamp.is_some() {
+            Place::Terminating
+        } else if self.discovered().is_some_and(|found| found.deleted) {
+            Place::Deleted
+        } else {
+            Place::Available
+        }
+    }
+
+    /// The time from which the backup counts, if its date was in the future when Holdfast first saw it.
+    #[must_use]
+    pub fn corrected_time(&self) -> Option<Timestamp> {
+        let status = self.status.as_ref()?;
+        let timing = status.timing.as_ref()?;
+        let ready = conditions::get(&status.conditions, conditions::READY).filter(|it| it.status == "True");
+        let recorded = ready.map(|ready| ready.last_transition_time.0);
+        let seen_at = match &status.discovered {
+            Some(_) => self.metadata.creation_timestamp.as_ref()?.0,
+            // The operator limits the end to its own clock when it records a result or a deletion.
+            None => recorded.into_iter().chain(timing.end_time).min()?,
+        };
+        let requested_at = || self.provenance()?.requested_at;
+        is_future(timing.start_time?, seen_at).then(|| seen_at.min(requested_at().unwrap_or(seen_at)))
+    }
+
+    pub(crate) fn changed_database(&self) -> Option<&String> {
+        self.status.as_ref()?.stats.as_ref()?.changed_database.as_ref()
+    }
+}
