@@ -480,9 +480,13 @@ impl State {
             Observed::Schedule(new) => self.set_schedule(Arc::new(*new), dirty),
             Observed::Snapshot(new) => self.set_snapshot(Arc::new(*new), now, dirty),
             Observed::DeletedSnapshot(new) => {
-                self.remove(&AnyKey::DeletedSnapshot(ObjectKey::of(new.as_ref())), dirty);
+                let key = ObjectKey::of(new.as_ref());
                 // An entry that a foreign finalizer keeps has left the bin.
-                if new.metadata.deletion_timestamp.is_none() {
+                if new.metadata.deletion_timestamp.is_some() {
+                    self.remove(&AnyKey::DeletedSnapshot(key), dirty);
+                } else {
+                    // An update is no removal, which would make the namespace wait for a scan.
+                    self.bin.remove(&key);
                     dirty.insert(deletion_queue(&new.spec.snapshot.unique_id));
                     self.entry_health_changed(&new, dirty);
                     self.bin.insert(Arc::new(*new));

@@ -137,7 +137,7 @@ impl<'a> Step<'a> {
             self.action = Action::AskToOverwrite;
             if !loss.backup.standing.is_available_as(Grade::Partial) {
                 self.action = Action::Blocked(
-                    "The last backup with its earlier data was deleted. Undelete it, and repeat the command.",
+                    "The last backup with its earlier data was deleted. The doctor command shows how to undelete it.",
                 );
             } else if loss.backup.started_at < self.choice.started()
                 && let Some(lost) = self.history.entry(&loss.backup)

@@ -122,6 +122,27 @@ async fn deleted_backup_is_a_question_after_its_namespace_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deleted_backups_that_were_once_adopted_displace_no_other() {
+    for (deletion_policy, managed) in [("Delete", "new v0"), ("Retain", "bad new v0 worse")] {
+        let mut app = with_bad_backup(Scope::Cluster).await;
+        app.back_up("worse", 4 * MIB).await;
+        app.edit_rules(latest(3)).await;
+        app.reapply(Object::Namespace).await;
+
+        for file in ["bad", "worse"] {
+            let spec = json!({ "deletionPolicy": deletion_policy });
+            app.env.put(&app.snapshot(file).unwrap(), json!({ "spec": spec }));
+            delete_backup(&app, file);
+        }
+        wait(&app.env).await;
+        app.reapply(Object::Namespace).await;
+        app.back_up("new", 4 * MIB).await;
+
+        assert_eq!(app.managed(), managed, "{deletion_policy}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn deleted_backup_is_a_question_if_the_operator_missed_the_end_of_its_entry() {
     let mut app = with_bad_backup(Scope::Cluster).await;
     delete_backup(&app, "bad");

@@ -8,6 +8,7 @@ use super::cleanup::wait;
 use super::history::{EARLIER, files, offered};
 use super::reapply::{App, KIB, MIB, Object, POLICY, PVC, Scope, latest};
 use super::renames::stored;
+use super::{Fault, Op};
 use crate::recovery::protection::count_pruned;
 
 /// Seconds after which an entry that nothing holds has expired.
@@ -127,6 +128,43 @@ async fn rollback_asks_about_lost_data_in_the_bin() {
 
     app.back_up("v1", 4 * MIB).await;
     assert_eq!(held(&app), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_offers_the_lost_data_if_the_empty_backup_was_deleted_too() {
+    let app = app().await;
+    app.back_up("v1", 4 * MIB).await;
+    lose_data(&app, false).await;
+    for file in ["v1", "fresh"] {
+        delete(&app, file).await;
+    }
+
+    let output = app.env.run("rollback wiki --yes").await;
+    app.env.ok(offered(&output, "rollback deletedsnapshot/")[0]).await;
+    assert_eq!(files(&app.env, "data"), "v1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollback_asks_between_a_torn_backup_and_the_good_one_in_the_bin() {
+    let app = app().await;
+    delete(&app, "v0").await;
+    app.back_up("db.busy", 4 * MIB).await;
+
+    let output = app.env.run("rollback wiki --yes").await;
+    assert_eq!(output.code, 4, "{output}");
+    app.env.ok(offered(&output, "# the last good backup")[0]).await;
+    assert_eq!(files(&app.env, "data"), "v0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_hold_makes_no_command_wait_for_a_scan() {
+    let app = app().await;
+    app.env.set_fault(Op::List, Fault::Stall);
+    delete(&app, "v0").await;
+    assert_eq!(held(&app), ["v0"]);
+
+    let report = app.env.run("doctor").await;
+    assert!(!report.text.contains("being listed"), "{report}");
 }
 
 #[tokio::test(start_paused = true)]

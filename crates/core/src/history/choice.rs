@@ -197,19 +197,29 @@ pub fn doubts(histories: &[&PvcHistory], run: &Run, request: &Request<'_>) -> Ve
     all
 }
 
-/// The newest good backup before `chosen`, if that is doubtful.
+/// The newest good backup before `chosen`, if that is doubtful. Without an available one, it is a deleted one, which the
+/// recycle bin then holds.
 fn last_good<'a>(
     history: &'a PvcHistory,
     chosen: Option<&Entry>,
     request: &Request<'_>,
 ) -> Option<&'a Entry> {
     let chosen = chosen.filter(|chosen| chosen.backup.standing.flaw.is_some())?;
-    let mut all = history.selectable(request).into_iter();
-    all.rfind(|entry| entry.backup.is_good_for(&chosen.backup))
+    let deleted = history.entries.iter().filter(|entry| {
+        DoubtKind::of_newer(entry) == DoubtKind::Deleted
+            && is_requested(entry, request)
+            && !history.is_of_other_policy(entry, request)
+    });
+    let is_good = |entry: &&Entry| entry.backup.is_good_for(&chosen.backup);
+    history
+        .selectable(request)
+        .into_iter()
+        .rfind(is_good)
+        .or_else(|| deleted.rev().find(is_good))
 }
 
 /// The backups that are newer than `chosen`, but that a command may not take by itself. Returns only the newest of each
-/// kind: for example, one from the recycle bin and one of another cluster.
+/// kind: for example, one from the recycle bin and one of another cluster. A deleted one with lost data counts too.
 fn newer_backups<'a>(
     history: &'a PvcHistory,
     chosen: Option<&Entry>,
@@ -217,12 +227,21 @@ fn newer_backups<'a>(
 ) -> Vec<(DoubtKind, &'a Entry)> {
     let selectable = history.selectable(request);
     let mut newest = BTreeMap::new();
+    let mut lost = Vec::new();
     for entry in history.newer_than(chosen, request) {
         if selectable.iter().all(|other| other.run != entry.run) {
-            newest.entry(DoubtKind::of_newer(entry)).or_insert(entry);
+            let kind = DoubtKind::of_newer(entry);
+            let is_lost = history
+                .data
+                .losses()
+                .iter()
+                .any(|loss| loss.backup.id == entry.backup.id);
+            if newest.entry(kind).or_insert(entry).run != entry.run && kind == DoubtKind::Deleted && is_lost {
+                lost.push((kind, entry));
+            }
         }
     }
-    newest.into_iter().collect()
+    newest.into_iter().chain(lost).collect()
 }
 
 /// The last backup of each open loss that precedes `chosen`, oldest first.

@@ -79,12 +79,22 @@ impl Standing {
         matches!(self.place, Place::Available | Place::Deleted) && self.grade >= grade
     }
 
+    /// The grade by which the backup competes with others. One that a user deleted is as unwanted as a safety backup.
+    #[must_use]
+    pub fn rank(self) -> Grade {
+        if self.place == Place::Deleted {
+            self.grade.min(Grade::Safety)
+        } else {
+            self.grade
+        }
+    }
+
     /// Whether this backup is in no respect worse than `other`. A partial and a doubtful backup replace neither, because
     /// each may have what the other lacks.
     #[must_use]
     pub fn replaces(self, other: Self) -> bool {
-        self.grade >= other.grade
-            && (self.flaw.is_none() || other.flaw.is_some() || other.grade < Grade::Partial)
+        self.rank() >= other.rank()
+            && (self.flaw.is_none() || other.flaw.is_some() || other.rank() < Grade::Partial)
             && (self.place != Place::Vanished || other.place == Place::Vanished)
     }
 

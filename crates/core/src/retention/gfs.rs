@@ -268,10 +268,10 @@ type Kept<'a> = BTreeMap<&'a str, BTreeSet<KeepReason>>;
 /// Selects the Snapshots to keep in a group, which must be sorted newest first.
 fn keep_in_group<'a>(group: &[&'a Completed], policy: &Keep) -> Kept<'a> {
     let mut kept = Kept::new();
-    let grades: BTreeSet<_> = group.iter().map(|s| s.standing.grade).collect();
+    let grades: BTreeSet<_> = group.iter().map(|s| s.standing.rank()).collect();
     for lowest in grades {
         let mut counted = group.to_vec();
-        counted.retain(|s| s.standing.grade >= lowest);
+        counted.retain(|s| s.standing.rank() >= lowest);
         for (uid, why) in apply_rules(&counted, policy) {
             kept.entry(uid).or_default().extend(why);
         }
@@ -343,7 +343,7 @@ fn best_of<'a>(snapshots: &[&'a Completed]) -> Option<&'a Completed> {
         .iter()
         .copied()
         .filter(|s| newest.standing.flaw.is_some() && s.standing.flaw.is_none());
-    good.min_by_key(|s| Reverse(s.standing.grade)).or(Some(newest))
+    good.min_by_key(|s| Reverse(s.standing.rank())).or(Some(newest))
 }
 
 /// The [best](best_of) snapshot of each of the `wanted` newest periods. `period_of` identifies the period of a UTC time.

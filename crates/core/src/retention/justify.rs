@@ -93,13 +93,13 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
         .collect();
     let mut best = BTreeMap::new();
     for snapshot in &kept {
-        let grade = best.entry(&snapshot.group).or_insert(snapshot.standing.grade);
-        *grade = snapshot.standing.grade.max(*grade);
+        let grade = best.entry(&snapshot.group).or_insert(snapshot.standing.rank());
+        *grade = snapshot.standing.rank().max(*grade);
     }
 
     let mut seen = BTreeSet::new();
     let mut groups: BTreeMap<String, Vec<SnapshotId>> = BTreeMap::new();
-    for kept in kept.into_iter().filter(|s| s.standing.grade == best[&s.group]) {
+    for kept in kept.into_iter().filter(|s| s.standing.rank() == best[&s.group]) {
         let ids = groups.entry(kept.group.clone()).or_default();
         if ids.len() < LIMIT && seen.insert((&kept.group, &kept.id)) {
             ids.push(kept.id.clone());

@@ -16,7 +16,6 @@ use crate::repository_state::adoption;
 use crate::repository_state::journal::{Entries, Entry};
 use crate::targets;
 use holdfast_api::SnapshotPolicy;
-use holdfast_api::bin::Cause;
 use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
 use holdfast_core::catalog::adopt::{
     Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, adopt,
@@ -368,7 +367,7 @@ fn deleted_under_policy(
     entry: Option<&Entry>,
 ) -> bool {
     match entry.filter(|entry| !entry.is_amendment()) {
-        Some(entry) if entry.binned == Some(Cause::External) => true,
+        Some(entry) if entry.is_deleted() && entry.policy == DeletionPolicy::Delete => true,
         Some(entry) => entry.policy_uid.is_some() && entry.policy_uid.as_deref() == adopter.uid(),
         None if entry.is_some_and(Entry::is_deleted) => true,
         None => origin == Origin::ThisCluster && taken_since(adopter, listed) && !listed.metadata.safety,

@@ -77,7 +77,7 @@ pub fn remaining_ids(
     let mut remaining: Vec<_> = snapshots
         .iter()
         .filter(|s| counts(s) && group(s).as_ref() == Some(&pruned_group))
-        .filter(|s| s.grade() >= pruned.grade())
+        .filter(|s| s.standing(None).rank() >= pruned.standing(None).rank())
         .filter_map(|s| Some((Reverse(ended_at(s, now)?), s.snapshot_id()?)))
         .collect();
 

@@ -7,6 +7,7 @@ use holdfast_api::{Restore, Snapshot, conditions as c};
 use holdfast_cache::moves::Move;
 use holdfast_core::command::Command;
 use holdfast_core::health::Kind;
+use holdfast_core::history::Place;
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::Namespace;
@@ -143,6 +144,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
 
     // A new backup would end these problems, and let the deleted backups expire.
     if matches!(finding.cause, Some(Reason::NoBackup | Reason::SourcePvcMissing))
+        && !index.unreachable.contains_key(&volume.pvc())
         && let Some(deletion) = undoable_deletion(index, volume)
     {
         if finding.cause == Some(Reason::NoBackup) {
@@ -150,6 +152,18 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         }
         finding.cause = Some(deletion);
         finding = finding.explain(["Its backups are intact, and can be undeleted."]);
+    }
+
+    let mut backups = index.backups_of(&volume.pvc()).iter();
+    if finding.cause == Some(Reason::NoBackup)
+        && backups.any(|backup| snapshots::standing(backup).place == Place::Deleted)
+    {
+        finding.message = format!(
+            "PVC {} has only deleted backups. They are intact, and are restored by name.",
+            volume.health.pvc
+        );
+        let list = Command::new("snapshots").namespace(&volume.health.namespace);
+        finding = finding.with([Step::new(list, "lists their names")]);
     }
 
     let owner = finding

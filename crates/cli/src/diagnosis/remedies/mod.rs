@@ -50,6 +50,13 @@ pub(super) fn add(index: &Index<'_>, finding: Finding, object: &AnyObject) -> Fi
                 && snapshots::standing(backup).place == Place::Deleted
         };
         if finding.cause == Some(Reason::SnapshotsInBin) && index.inventory.iter().any(is_deleted) {
+            if index
+                .binned
+                .keys()
+                .all(|pvc| pvc.namespace.as_deref() != Some(context.namespace))
+            {
+                steps.clear();
+            }
             steps.splice(..0, context.decide_skipped_backups());
         }
         steps.extend(context.satisfy_quota(finding.cause));

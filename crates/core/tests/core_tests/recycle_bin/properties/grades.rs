@@ -93,7 +93,12 @@ impl World {
         let counted = |backup: &Backup| backup.standing.is_in_history();
         health::Facts {
             volume: Some(self.volume.clone()),
-            backups: self.live.iter().cloned().filter(counted).collect(),
+            backups: self
+                .live
+                .iter()
+                .filter(|backup| counted(backup))
+                .cloned()
+                .collect(),
             deleted: deleted
                 .map(|entry| entry.backup.clone())
                 .filter(counted)
