@@ -700,25 +700,32 @@ fn long_ago() -> Timestamp {
 }
 
 #[tokio::test]
-async fn settings_survive_repository_recreation() {
-    let fixture = Fixture::new(10);
-    fixture.adopter(json!({}));
-    fixture.retained("a");
-    // The data is kept despite Delete, because the repository object is missing.
-    fixture.server.edit(&snapshot_path("a"), |s| {
-        s["spec"]["deletionPolicy"] = json!("Delete")
-    });
-    let repository = fixture.server.get(&repository_path()).unwrap();
-    fixture.server.remove(&repository_path());
-    fixture.reconcile_unresolved().await;
-    assert!(
-        fixture.server.get(&snapshot_path("a")).is_none(),
-        "finalizer removed"
-    );
-    fixture.server.put(&repository_path(), repository);
-    fixture.recreate_policy();
-    fixture.scanned(&[listed("id-a", long_ago())]).await;
-    assert_eq!(fixture.adopted_settings(), [(json!("Delete"), json!(true))]);
+async fn settings_survive_repository_recreation_unless_a_user_deleted_the_backup() {
+    for is_pruned in [true, false] {
+        let fixture = Fixture::new(10);
+        fixture.adopter(json!({}));
+        fixture.retained("a");
+        // The data is kept despite Delete, because the repository object is missing.
+        fixture.server.edit(&snapshot_path("a"), |s| {
+            s["spec"]["deletionPolicy"] = json!("Delete");
+            if is_pruned {
+                s["metadata"]["annotations"][holdfast_api::names::PRUNED_BY] = json!("retention");
+            }
+        });
+        let repository = fixture.server.get(&repository_path()).unwrap();
+        fixture.server.remove(&repository_path());
+        fixture.reconcile_unresolved().await;
+        assert!(
+            fixture.server.get(&snapshot_path("a")).is_none(),
+            "finalizer removed"
+        );
+        fixture.server.put(&repository_path(), repository);
+        fixture.recreate_policy();
+        fixture.scanned(&[listed("id-a", long_ago())]).await;
+
+        let adopted = is_pruned.then_some((json!("Delete"), json!(true)));
+        assert_eq!(fixture.adopted_settings(), adopted.as_slice());
+    }
 }
 
 #[tokio::test]
