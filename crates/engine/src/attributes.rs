@@ -2,9 +2,10 @@
 
 use crate::files::ExtendedAttribute;
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
 use std::io;
 use std::path::Path;
-use xattr::XAttrs;
+use xattr::{FileExt as _, XAttrs};
 
 const ACCESS_ACL: &str = "system.posix_acl_access";
 const DEFAULT_ACL: &str = "system.posix_acl_default";
@@ -33,12 +34,25 @@ pub(crate) fn own_names_behind(path: &Path) -> io::Result<Vec<OsString>> {
 
 /// The attributes of [`own_names`] that the Job's user can read, with their values.
 pub(crate) fn read_own(path: &Path) -> Vec<ExtendedAttribute> {
+    with_values(xattr::list(path), |name| xattr::get(path, name))
+}
+
+/// Like [`read_own`], for an open file or directory.
+pub(crate) fn read_own_of(file: &File) -> Vec<ExtendedAttribute> {
+    with_values(file.list_xattr(), |name| file.get_xattr(name))
+}
+
+fn with_values(
+    listed: io::Result<XAttrs>,
+    get: impl Fn(&OsStr) -> io::Result<Option<Vec<u8>>>,
+) -> Vec<ExtendedAttribute> {
     let read = |name: OsString| {
-        let value = xattr::get(path, &name).ok()??;
+        let value = get(&name).ok()??;
         // An NFSv3 client can list a POSIX ACL that has no value.
         (!value.is_empty() || !is_acl(&name)).then_some(ExtendedAttribute { name, value })
     };
-    own_names(path).into_iter().flatten().filter_map(read).collect()
+    let names = without_system_names(listed, || get(NFS4_ACL.as_ref()));
+    names.into_iter().flatten().filter_map(read).collect()
 }
 
 fn without_system_names(

@@ -50,7 +50,7 @@ fn marker(restore_id: &str) -> Vec<u8> {
 /// An open block volume. Reading it yields exactly [`Device::size`] bytes or fails.
 #[derive(Debug)]
 pub struct Device {
-    file: File,
+    pub(crate) file: File,
     size: u64,
     position: u64,
 }
@@ -99,6 +99,17 @@ impl Device {
         self.starts_with(&marker(restore_id))
     }
 
+    /// Fails if a read has ended at `position`, before the end of the device.
+    pub(crate) fn check_end(&self, position: u64) -> io::Result<()> {
+        if position < self.size {
+            return Err(io::Error::other(format!(
+                "it ended after {position} of {} bytes",
+                self.size
+            )));
+        }
+        Ok(())
+    }
+
     fn starts_with(&self, expected: &[u8]) -> bool {
         let mut start = vec![0; expected.len()];
         self.file.read_exact_at(&mut start, 0).is_ok() && start == expected
@@ -128,11 +139,7 @@ impl Read for Device {
         let wanted = (self.size - self.position).min(buffer.len() as u64) as usize;
         let length = self.file.read_at(&mut buffer[..wanted], self.position)?;
         if length == 0 && wanted > 0 {
-            let position = self.position;
-            let size = self.size;
-            return Err(io::Error::other(format!(
-                "it ended after {position} of {size} bytes"
-            )));
+            self.check_end(self.position)?;
         }
 
         self.position += length as u64;

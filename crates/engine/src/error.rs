@@ -41,8 +41,6 @@ pub enum ErrorClass {
     RepositoryFull,
     /// Part of the backup source cannot be read. For this class, the plugin advises a backup as root.
     SourceUnreadable,
-    /// An entry of a live volume was deleted while kopia read it. Another attempt may succeed.
-    SourceChanged,
     /// The restore target cannot be written or has a conflicting entry. Retrying does not help.
     TargetUnwritable,
     /// The backend is reachable, but snapshot data is corrupt or missing. Retrying does not help.
@@ -85,7 +83,6 @@ impl ErrorClass {
             Self::Unreachable => "the storage cannot be read or written",
             Self::RepositoryFull => "the storage is full",
             Self::SourceUnreadable => "a part of the source volume cannot be read",
-            Self::SourceChanged => "a file was deleted during the backup",
             Self::TargetUnwritable => "the target volume cannot be written",
             Self::Damaged => "stored data is corrupt or missing",
             Self::Killed => "the backup engine was killed",

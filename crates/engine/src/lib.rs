@@ -387,23 +387,10 @@ pub trait Repository: Send {
         Ok(())
     }
 
-    /// Whether `snapshot` may lack files or have outdated contents. A backup deletes such a snapshot, but can be
-    /// interrupted first. `listing` has the snapshots of the same source.
-    fn may_be_partial(&self, _snapshot: &SnapshotInfo, _listing: &Listing) -> bool {
+    /// Whether `snapshot` lacks files that another attempt may find. A backup deletes such a snapshot, but can be
+    /// interrupted first.
+    fn may_be_partial(&self, _snapshot: &SnapshotInfo) -> bool {
         false
-    }
-
-    /// Returns a `snapshot` that an attempt of `request` has saved but not reported. If that attempt may have ended before
-    /// it could record a changed database, any database that has changed since is recorded, which changes the ID.
-    ///
-    /// # Errors
-    /// If the repository cannot be written or listed.
-    fn finish_interrupted(
-        &self,
-        _request: &BackupRequest,
-        snapshot: &SnapshotInfo,
-    ) -> Result<SnapshotInfo, EngineError> {
-        Ok(snapshot.clone())
     }
 
     /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`. The backup of
@@ -515,7 +502,8 @@ pub trait Repository: Send {
         Ok(())
     }
 
-    /// The object lock mode and period in seconds that a repository in S3 stores. `None` if it locks nothing.
+    /// The Object Lock setting that is stored in the repository itself: the mode, and for how many seconds new objects are
+    /// locked. `None` if the repository is not in S3, or locks nothing.
     ///
     /// # Errors
     /// If the repository cannot be read.
@@ -523,8 +511,8 @@ pub trait Repository: Send {
         Ok(None)
     }
 
-    /// Locks all data for the configured retention period from now, or else for that of [`Self::stored_locks`], and
-    /// returns the end of that period. `None` if there is neither.
+    /// Extends the Object Lock of all data, and returns the time at which the locks now end. The period is that of the engine's
+    /// settings. If these have none, it is that of [`Self::stored_locks`]. `None` if neither has a period.
     ///
     /// # Errors
     /// If the storage fails or rejects a lock, or the timeout passes. Some locks may have been extended.

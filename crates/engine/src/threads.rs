@@ -8,6 +8,7 @@ use std::thread;
 /// A pool of threads that start with its first work.
 pub(crate) struct Threads {
     count: usize,
+    stack_bytes: usize,
     /// `None` if the container limits the number of threads, and the global pool does the work.
     pool: OnceLock<Option<ThreadPool>>,
 }
@@ -16,13 +17,28 @@ impl Threads {
     pub(crate) fn new(count: usize) -> Self {
         Self {
             count,
+            stack_bytes: 2 << 20,
             pool: OnceLock::new(),
+        }
+    }
+
+    /// Threads that can recurse into the deepest directories. Only the used part of a stack takes memory.
+    pub(crate) fn for_recursion(count: usize) -> Self {
+        Self {
+            stack_bytes: 256 << 20,
+            ..Self::new(count)
         }
     }
 
     /// Runs the parallel iterators of `work` on these threads.
     pub(crate) fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        let start = || ThreadPoolBuilder::new().num_threads(self.count).build().ok();
+        let start = || {
+            ThreadPoolBuilder::new()
+                .num_threads(self.count)
+                .stack_size(self.stack_bytes)
+                .build()
+                .ok()
+        };
         match self.pool.get_or_init(start) {
             Some(pool) => pool.install(work),
             None => work(),

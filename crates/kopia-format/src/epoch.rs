@@ -15,13 +15,15 @@ use std::collections::{BTreeMap, HashMap};
 pub(crate) const PREFIX: &str = "x";
 
 /// Clients may still write to the current epoch and to the one before it.
-const UNSETTLED_EPOCHS: u64 = 2;
+pub(crate) const UNSETTLED_EPOCHS: u64 = 2;
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct LiveIndexes {
     pub(crate) blobs: Vec<Blob>,
     /// A content that was deleted until this Unix time no longer exists.
     pub(crate) watermark: u64,
+    /// The epoch to which clients write.
+    pub(crate) epoch: u64,
 }
 
 #[derive(Default)]
@@ -109,6 +111,7 @@ pub(crate) fn live_indexes(mut blobs: Vec<Blob>) -> LiveIndexes {
     LiveIndexes {
         blobs: live.into_iter().cloned().collect(),
         watermark: listing.watermark,
+        epoch: listing.current_epoch,
     }
 }
 

@@ -93,6 +93,15 @@ impl ObjectId {
         })
     }
 
+    /// The object whose chunks this one lists.
+    #[must_use]
+    pub fn listed_object(&self) -> Self {
+        Self {
+            indirection: self.indirection + 1,
+            ..*self
+        }
+    }
+
     /// The content that has exactly the object's bytes, if there is one.
     #[must_use]
     pub fn as_content(&self) -> Option<&ContentId> {
@@ -113,6 +122,12 @@ impl From<ContentId> for ObjectId {
             is_compressed: false,
             content,
         }
+    }
+}
+
+impl serde::Serialize for ObjectId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
     }
 }
 

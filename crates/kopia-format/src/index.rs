@@ -17,7 +17,7 @@ use std::sync::Arc;
 const RUN_RECORDS: usize = if cfg!(test) { 200 } else { 1 << 20 };
 const PAGE_RECORDS: usize = 64;
 
-const MANIFEST_PREFIX: u8 = b'm';
+pub(crate) const MANIFEST_PREFIX: u8 = b'm';
 
 /// A content's prefix and the start of its hash.
 type Key = [u8; KEY_BYTES];

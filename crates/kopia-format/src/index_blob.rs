@@ -1,10 +1,11 @@
-//! Parses a decrypted index blob of version 2 (kopia's `repo/content/index`).
+//! Parses and encodes a decrypted index blob of version 2 (kopia's `repo/content/index`).
 //!
 //! A blob has a header, the entries, a table of packs, a table of formats and the packs' names. Numbers are big-endian.
 
 use crate::id::HASH_BYTES;
 use crate::storage::is_blob_name;
 use crate::{ContentId, Error, IndexBuilder, IndexEntry, Location};
+use std::collections::BTreeSet;
 
 const VERSION: u8 = 2;
 const HEADER_BYTES: usize = 17;
@@ -109,6 +110,60 @@ impl<'a> Sections<'a> {
             },
         })
     }
+}
+
+/// The blob that lists the entries of these packs, which have at most 255 kinds of compression. `format_version` is the
+/// repository's.
+pub(crate) fn encode(packs: &[(&str, &[IndexEntry])], format_version: u8) -> Vec<u8> {
+    let numbered = packs.iter().zip(0_u32..);
+    let mut entries: Vec<_> = numbered
+        .flat_map(|((_, entries), pack)| entries.iter().map(move |entry| (entry, pack)))
+        .collect();
+    entries.sort_unstable_by_key(|(entry, _)| entry.id);
+    let formats: BTreeSet<u32> = entries
+        .iter()
+        .map(|(entry, _)| entry.location.compression)
+        .collect();
+
+    // The base time is 0.
+    let mut blob = vec![VERSION, KEY_BYTES as u8, 0, MAX_ENTRY_BYTES as u8];
+    blob.extend(
+        [entries.len(), packs.len()]
+            .map(|count| (count as u32).to_be_bytes())
+            .as_flattened(),
+    );
+    blob.extend([formats.len() as u8, 0, 0, 0, 0]);
+
+    for (
+        IndexEntry {
+            id, time, location, ..
+        },
+        pack,
+    ) in entries
+    {
+        let [plain_high, plain @ ..] = location.plain_bytes.to_be_bytes();
+        let [stored_high, stored @ ..] = location.stored_bytes.to_be_bytes();
+        let [_, pack_high, pack @ ..] = pack.to_be_bytes();
+        let format = formats.range(..location.compression).count() as u8;
+
+        blob.push(id.prefix());
+        blob.extend(id.hash());
+        blob.extend([*time, location.offset].map(u32::to_be_bytes).as_flattened());
+        blob.extend(plain.iter().chain(&stored).chain(&pack));
+        blob.extend([format, pack_high, (plain_high << 4) | stored_high]);
+    }
+
+    let mut name_offset = blob.len() + packs.len() * PACK_BYTES + formats.len() * FORMAT_BYTES;
+    for (name, _) in packs {
+        blob.push(name.len() as u8);
+        blob.extend((name_offset as u32).to_be_bytes());
+        name_offset += name.len();
+    }
+    for compression in formats {
+        blob.extend(compression.to_be_bytes().into_iter().chain([format_version, 0]));
+    }
+    blob.extend(packs.iter().flat_map(|(name, _)| name.bytes()));
+    blob
 }
 
 fn pack_name<'a>(blob: &'a [u8], pack: &[u8]) -> Option<&'a str> {

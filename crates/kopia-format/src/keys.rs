@@ -1,14 +1,16 @@
-//! Derives a repository's keys from its password, and decrypts and hashes with them (kopia's `repo/format`,
+//! Derives a repository's keys from its password, and encrypts, decrypts and hashes with them (kopia's `repo/format`,
 //! `repo/encryption` and `repo/hashing`).
 
 use crate::id::HASH_BYTES;
-use crate::{ContentId, Error};
+use crate::{ContentId, Error, ObjectLock, Splitter};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, MAX_TAG_LEN, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::{hkdf, hmac};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::io;
+use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// The blob with the unique ID in plain JSON, and the keys and parameters, which the password encrypts.
 pub const FORMAT_BLOB: &str = "kopia.repository";
@@ -19,6 +21,8 @@ pub(crate) const SEAL_BYTES: usize = NONCE_LEN + MAX_TAG_LEN;
 const KEY_BYTES: usize = 32;
 /// kopia's value of scrypt's parameter N, which takes 64 MiB. A repository cannot ask for more.
 const MAX_SCRYPT_COST: u32 = 65_536;
+/// The sizes of a full pack that `kopia repository set-parameters` accepts.
+const PACK_BYTES: RangeInclusive<usize> = 10 << 20..=120 << 20;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -38,7 +42,9 @@ struct Decrypted {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Format {
-    version: u32,
+    version: u8,
+    max_pack_size: usize,
+    splitter: String,
     index_version: u32,
     /// False if the repository was created with format 1.
     enable_password_change: bool,
@@ -89,12 +95,39 @@ impl Format {
     }
 }
 
-/// The keys of a repository of the default format.
+/// Decrypts the blobs with a repository's settings.
+#[derive(Clone)]
+struct SettingsKey {
+    key: [u8; KEY_BYTES],
+    associated: [u8; KEY_BYTES],
+}
+
+impl SettingsKey {
+    fn open<T: serde::de::DeserializeOwned>(&self, mut sealed: Vec<u8>) -> Result<T, Error> {
+        let json = open(&self.key, &self.associated, &mut sealed)
+            .ok_or_else(|| invalid("the password does not decrypt it"))?;
+        // The parser's message could quote a key.
+        serde_json::from_slice(json).map_err(|_| invalid("its parameters are malformed"))
+    }
+
+    fn format(&self, blob: &FormatBlob) -> Result<Format, Error> {
+        let Decrypted { format } = self.open(decode(&blob.encrypted_block_format)?)?;
+        format.check_supported()?;
+        Ok(format)
+    }
+}
+
+/// The keys and parameters of a repository of the default format.
 #[derive(Clone)]
 pub struct Keys {
     hash: blake2b_simd::Params,
     /// Derives the key of each content and index blob.
     encryption: hmac::Key,
+    settings: SettingsKey,
+    pub(crate) version: u8,
+    /// The size from which a pack is full.
+    pub(crate) pack_bytes: usize,
+    pub(crate) splitter: Splitter,
 }
 
 impl Keys {
@@ -114,16 +147,11 @@ impl Keys {
         let mut password_key = [0; KEY_BYTES];
         scrypt::scrypt(password.as_bytes(), &salt, &parameters, &mut password_key).map_err(invalid)?;
 
-        let key = derive(&password_key, &salt, b"AES")?;
-        let associated = derive(&password_key, &salt, b"CHECKSUM")?;
-        let mut sealed = decode(&blob.encrypted_block_format)?;
-        let json = open(&key, &associated, &mut sealed)
-            .ok_or_else(|| invalid("the password does not decrypt it"))?;
-
-        // The parser's message could quote a key.
-        let Decrypted { format } =
-            serde_json::from_slice(json).map_err(|_| invalid("its parameters are malformed"))?;
-        format.check_supported()?;
+        let settings = SettingsKey {
+            key: derive(&password_key, &salt, b"AES")?,
+            associated: derive(&password_key, &salt, b"CHECKSUM")?,
+        };
+        let format = settings.format(&blob)?;
 
         let secret = decode(&format.secret)?;
         if secret.len() > blake2b_simd::KEYBYTES {
@@ -136,7 +164,67 @@ impl Keys {
         Ok(Self {
             hash,
             encryption: hmac::Key::new(hmac::HMAC_SHA256, &encryption),
+            settings,
+            version: format.version,
+            pack_bytes: format.max_pack_size.clamp(*PACK_BYTES.start(), *PACK_BYTES.end()),
+            splitter: Splitter::named(&format.splitter)
+                .ok_or_else(|| Error::Unsupported(format!("the splitter {}", format.splitter)))?,
         })
+    }
+
+    /// Fails unless `format_blob` is still that of this repository and its password, and has no upgrade lock.
+    pub(crate) fn check_format(&self, format_blob: &[u8]) -> Result<(), Error> {
+        let blob = serde_json::from_slice(format_blob).map_err(invalid)?;
+        self.settings.format(&blob).map(drop)
+    }
+
+    /// Decrypts the bytes of `kopia.blobcfg`.
+    pub(crate) fn object_lock(&self, blob: Vec<u8>) -> Result<Option<ObjectLock>, Error> {
+        #[derive(Default, Deserialize)]
+        #[serde(default, rename_all = "camelCase")]
+        struct Retention {
+            retention_mode: String,
+            /// Nanoseconds.
+            retention_period: u64,
+        }
+
+        let found: Retention = self.settings.open(blob)?;
+        let locks = !found.retention_mode.is_empty() && found.retention_period > 0;
+        Ok(locks.then(|| ObjectLock {
+            mode: found.retention_mode,
+            period: Duration::from_nanos(found.retention_period),
+        }))
+    }
+
+    /// The ID of the content with this prefix and plaintext.
+    pub(crate) fn id(&self, prefix: u8, bytes: &[u8]) -> Result<ContentId, Error> {
+        ContentId::new(prefix, &self.hash.hash(bytes).as_bytes()[..HASH_BYTES])
+            .ok_or_else(|| Error::invalid("object ID", "its prefix is no letter from g to z"))
+    }
+
+    /// The inverse of [`Self::decrypt`].
+    pub(crate) fn seal(&self, hash: &[u8], plain: &[u8]) -> Result<Vec<u8>, Error> {
+        let nonce = random::<NONCE_LEN>();
+        let mut sealed = Vec::with_capacity(plain.len() + SEAL_BYTES);
+        sealed.extend(nonce);
+        sealed.extend_from_slice(plain);
+
+        let key =
+            UnboundKey::new(&AES_256_GCM, hmac::sign(&self.encryption, hash).as_ref()).map_err(invalid)?;
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let tag = LessSafeKey::new(key).seal_in_place_separate_tag(
+            nonce,
+            Aad::from(hash),
+            &mut sealed[NONCE_LEN..],
+        );
+        sealed.extend(tag.map_err(invalid)?.as_ref());
+        Ok(sealed)
+    }
+
+    /// Encrypts an index or a session's marker. Also returns its hash, which is needed to decrypt it.
+    pub(crate) fn seal_blob(&self, plain: &[u8]) -> Result<(Vec<u8>, Vec<u8>), Error> {
+        let hash = self.id(0, plain)?.hash().to_vec();
+        self.seal(&hash, plain).map(|sealed| (hash, sealed))
     }
 
     /// Whether `bytes` are the plaintext of the content `id`.
@@ -155,6 +243,11 @@ impl Keys {
     pub(crate) fn decrypt<'a>(&self, hash: &[u8], sealed: &'a mut [u8]) -> Option<&'a [u8]> {
         open(hmac::sign(&self.encryption, hash).as_ref(), hash, sealed)
     }
+}
+
+/// Bytes from a cryptographically secure generator.
+pub(crate) fn random<const N: usize>() -> [u8; N] {
+    rand::random()
 }
 
 fn invalid(why: impl std::fmt::Display) -> Error {

@@ -1,13 +1,13 @@
-//! Reads a Kopia repository of the default format, and never writes to it (`docs/design/engines.md#reading-kopia-repositories`).
+//! Reads a Kopia repository of the default format, and adds backups to it (`docs/design/engines.md#reading-kopia-repositories`).
 //!
 //! The format has no specification, so each module names the package of kopia 0.23 that defines its part.
 //!
 //! | Layer | Module | Description |
 //! |---|---|---|
 //! | Blob | `storage` | A file or an S3 object |
-//! | Content | `keys`, `repository` | kopia's term for a chunk. It is encrypted in a *pack* blob, and its ID is a keyed hash of the plaintext |
+//! | Content | `keys`, `repository`, `pack`, `writer` | kopia's term for a chunk. It is encrypted in a *pack* blob, and its ID is a keyed hash of the plaintext |
 //! | Index | `epoch`, `index_blob`, `index` | Says where each content is |
-//! | Object | `object` | A file, a symlink's target or a directory listing, which consists of contents |
+//! | Object | `object`, `splitter` | A file, a symlink's target or a directory listing, which consists of contents |
 //! | Manifest | `manifest` | The record of a snapshot, which names its root object |
 //! | Cache | `local_cache` | kopia's local copies of blobs |
 //!
@@ -21,23 +21,28 @@ mod keys;
 mod local_cache;
 mod manifest;
 mod object;
+mod pack;
 mod parallel;
 mod repository;
+mod splitter;
 mod storage;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 pub use id::{ContentId, ObjectId};
 pub use index::{Index, IndexBuilder, IndexEntry, Location};
 pub use keys::{FORMAT_BLOB, Keys};
 pub use local_cache::{LocalCache, METADATA_PACK};
-pub use manifest::{Labels, Manifest};
-pub use object::{Chunk, MAX_CHUNK_BYTES, parse_chunk_list, read_objects};
+pub use manifest::{Labels, Manifest, NewManifest};
+pub use object::{Chunk, MAX_CHUNK_BYTES, encode_chunk_list, parse_chunk_list, read_objects};
 pub use parallel::try_in_parallel;
 pub use repository::Repository;
-pub use storage::{Blob, DirectoryStorage, Storage};
+pub use splitter::Splitter;
+pub use storage::{Blob, DirectoryStorage, ObjectLock, Storage};
+pub use writer::Writer;
 
-/// Why something could not be read. No error is proof: only kopia decides that data is lost.
+/// Why something could not be read or written. No error is proof: only kopia decides that data is lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The repository uses a format or an algorithm that only kopia reads.

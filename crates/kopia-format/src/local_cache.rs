@@ -171,7 +171,7 @@ fn total_bytes(files: impl Iterator<Item = fs::DirEntry>) -> u64 {
 
 /// Removes a file from the cache. A missing file is not an error, because another Job that mounts the same cache volume may
 /// have removed or renamed it.
-fn remove(path: &Path) -> io::Result<()> {
+pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

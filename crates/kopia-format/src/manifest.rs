@@ -1,13 +1,14 @@
-//! Finds the records of snapshots and policies in the contents that hold manifests (kopia's `repo/manifest`).
+//! Finds and encodes the records of snapshots and policies, in the contents that hold manifests (kopia's `repo/manifest`).
 //!
 //! One such content can hold every manifest of a repository as gzipped JSON, so it is parsed as a stream.
 
 use crate::Error;
-use flate2::read::GzDecoder;
+use crate::keys::random;
+use flate2::read::{GzDecoder, GzEncoder};
 use jiff::Timestamp;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{BufReader, Read as _};
@@ -57,6 +58,28 @@ impl Manifest {
         fields.insert("id".to_owned(), self.id.into());
         Some(fields.into())
     }
+}
+
+/// A record to add to the repository.
+#[derive(Debug, Clone)]
+pub struct NewManifest {
+    pub labels: BTreeMap<String, String>,
+    pub data: Value,
+}
+
+/// Gives each of the `manifests` an ID. Returns the IDs, and the content that holds the manifests.
+pub(crate) fn encode(manifests: &[NewManifest], now: Timestamp) -> Result<(Vec<String>, Vec<u8>), Error> {
+    let ids: Vec<_> = manifests.iter().map(|_| hex::encode(random::<16>())).collect();
+    let entries: Vec<_> = (manifests.iter().zip(&ids))
+        .map(|(new, id)| json!({ "id": id, "labels": new.labels, "modified": now, "data": new.data }))
+        .collect();
+
+    let json = json!({ "entries": entries }).to_string();
+    let mut content = Vec::new();
+    GzEncoder::new(json.as_bytes(), flate2::Compression::default())
+        .read_to_end(&mut content)
+        .map_err(|cause| Error::invalid("manifest", cause))?;
+    Ok((ids, content))
 }
 
 type Filter<'a> = &'a (dyn Fn(&str, &Labels) -> bool + Sync);

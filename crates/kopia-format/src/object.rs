@@ -1,7 +1,7 @@
-//! Assembles objects from their chunks (kopia's `repo/object`).
+//! Lists the chunks of an object, and assembles objects from their chunks (kopia's `repo/object`).
 
 use crate::{Error, ObjectId};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 
 /// Twice the largest chunk of any of kopia's splitters.
@@ -14,14 +14,29 @@ const MAX_OBJECT_BYTES: u64 = 4 << 30;
 const CHUNKS_PER_READ: usize = 8;
 
 /// A part of an object. kopia omits numbers that are zero.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {
-    #[serde(rename = "s", default)]
+    #[serde(rename = "s", default, skip_serializing_if = "is_zero")]
     pub offset: u64,
-    #[serde(rename = "l", default)]
+    #[serde(rename = "l", default, skip_serializing_if = "is_zero")]
     pub length: u32,
     #[serde(rename = "o")]
     pub id: ObjectId,
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
+/// The list of the `chunks` that have these IDs and lengths, as kopia writes it.
+#[must_use]
+pub fn encode_chunk_list(chunks: &[(ObjectId, u32)]) -> Vec<u8> {
+    let placed = chunks.iter().scan(0, |end, &(id, length)| {
+        let offset = std::mem::replace(end, *end + u64::from(length));
+        Some(Chunk { offset, length, id })
+    });
+    let entries = serde_json::to_string(&placed.collect::<Vec<_>>()).unwrap_or_default();
+    format!("{{\"stream\":\"kopia:indirect\",\"entries\":{entries}}}\n").into_bytes()
 }
 
 /// Parses the object that [`ObjectId::chunk_list`] names, and omits empty chunks.

@@ -4,10 +4,10 @@ use crate::epoch::{self, LiveIndexes};
 use crate::id::HASH_BYTES;
 use crate::{
     Blob, ContentId, Error, Index, IndexBuilder, Keys, Labels, LocalCache, Location, MAX_CHUNK_BYTES,
-    Manifest, ObjectId, Storage, index_blob, manifest, try_in_parallel,
+    Manifest, ObjectId, Storage, Writer, index_blob, manifest, try_in_parallel,
 };
 use parking_lot::{Mutex, RwLock};
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,13 +22,10 @@ const REQUEST_BYTES: u64 = 32 << 20;
 /// The unneeded bytes between two contents that cost less than another request.
 const MAX_GAP_BYTES: u64 = 1 << 20;
 
-/// The IDs of zstd's levels. A compressed content starts with its ID.
-const ZSTD: RangeInclusive<u32> = 0x1100..=0x1103;
-
 /// An open repository.
 pub struct Repository {
     storage: Box<dyn Storage>,
-    keys: Keys,
+    pub(crate) keys: Keys,
     temporary_directory: PathBuf,
     cache: Option<LocalCache>,
     /// The blobs from which `index` was built. Its lock is held during a reload.
@@ -75,12 +72,17 @@ impl Repository {
             index: RwLock::default(),
         };
 
-        // Maintenance can delete an index blob between the listing and the download.
-        match repository.reload() {
-            Err(Error::Damaged(_)) => repository.reload()?,
-            loaded => loaded?,
-        }
+        repository.load(repository.storage())?;
         Ok(repository)
+    }
+
+    pub fn storage(&self) -> &dyn Storage {
+        &*self.storage
+    }
+
+    /// The epoch to which clients wrote when the index was last loaded.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.loaded.lock().epoch
     }
 
     /// The index as it was last loaded.
@@ -93,8 +95,21 @@ impl Repository {
     /// # Errors
     /// If an index blob is unreadable, invalid or of another version. The previous index then stays in use.
     pub fn reload(&self) -> Result<(), Error> {
+        self.load_once(self.storage())
+    }
+
+    /// Like [`Self::reload`], through another client of the storage. Maintenance can delete an index blob between the listing
+    /// and the download, so this tries twice.
+    pub(crate) fn load(&self, storage: &dyn Storage) -> Result<(), Error> {
+        match self.load_once(storage) {
+            Err(Error::Damaged(_)) => self.load_once(storage),
+            loaded => loaded,
+        }
+    }
+
+    fn load_once(&self, storage: &dyn Storage) -> Result<(), Error> {
         let mut loaded = self.loaded.lock();
-        let live = epoch::live_indexes(self.storage.list(epoch::PREFIX)?);
+        let live = epoch::live_indexes(storage.list(epoch::PREFIX)?);
         if live == *loaded {
             return Ok(());
         }
@@ -105,7 +120,9 @@ impl Repository {
             .iter()
             .partition(|blob| blob.bytes <= SMALL_INDEX_BLOB_BYTES);
         for (blobs, threads) in [(small, MAX_THREADS), (large, 1)] {
-            try_in_parallel(&blobs, threads, |blob| self.load_index_blob(blob, &builder))?;
+            try_in_parallel(&blobs, threads, |blob| {
+                self.load_index_blob(storage, blob, &builder)
+            })?;
         }
 
         *self.index.write() = Arc::new(builder.into_inner().finish(live.watermark));
@@ -113,7 +130,12 @@ impl Repository {
         Ok(())
     }
 
-    fn load_index_blob(&self, blob: &Blob, builder: &Mutex<IndexBuilder>) -> Result<(), Error> {
+    fn load_index_blob(
+        &self,
+        storage: &dyn Storage,
+        blob: &Blob,
+        builder: &Mutex<IndexBuilder>,
+    ) -> Result<(), Error> {
         let invalid = || Error::invalid("index", &blob.name);
         if blob.bytes > MAX_INDEX_BLOB_BYTES {
             return Err(invalid());
@@ -128,7 +150,7 @@ impl Repository {
         }
 
         let hash = hash_in_name(&blob.name).ok_or_else(invalid)?;
-        let mut sealed = self.storage.read(&blob.name, 0..blob.bytes)?;
+        let mut sealed = storage.read(&blob.name, 0..blob.bytes)?;
         let plain = self.keys.decrypt(&hash, &mut sealed).ok_or_else(invalid)?;
         index_blob::parse(plain, &mut builder.lock())?;
 
@@ -302,7 +324,7 @@ impl Index {
         let location = entry
             .ok_or_else(|| Error::Damaged(format!("content {id} is not in the index")))?
             .location;
-        if location.compression != 0 && !ZSTD.contains(&location.compression) {
+        if !Writer::can_compress(location.compression) {
             return unsupported("another compression than zstd");
         }
         if location.stored_bytes.max(location.plain_bytes) > MAX_CHUNK_BYTES {

@@ -1,11 +1,14 @@
 //! The storage of blobs, and its implementation for a directory (kopia's `repo/blob/sharded`).
 
 use crate::Error;
+use bytes::Bytes;
 use serde::Deserialize;
-use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const SHARDS_FILE: &str = ".shards";
 const MAX_SHARDS_BYTES: u64 = 1 << 20;
@@ -18,7 +21,15 @@ pub struct Blob {
     pub bytes: u64,
 }
 
-/// Read access to the blobs of one repository.
+/// How long S3 protects a new blob from deletion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ObjectLock {
+    /// `GOVERNANCE` or `COMPLIANCE`.
+    pub mode: String,
+    pub period: Duration,
+}
+
+/// The blobs of one repository.
 pub trait Storage: Send + Sync {
     /// All blobs whose names start with `prefix`, in any order.
     ///
@@ -31,6 +42,16 @@ pub trait Storage: Send + Sync {
     /// # Errors
     /// [`Error::Damaged`] if the blob does not exist, and otherwise [`Error::Storage`].
     fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error>;
+
+    /// Stores a blob durably and in one step.
+    ///
+    /// # Errors
+    /// [`Error::Storage`] if the blob may not have been stored.
+    fn write(&self, name: &str, bytes: Bytes, lock: Option<&ObjectLock>) -> Result<(), Error>;
+
+    /// # Errors
+    /// [`Error::Storage`] if the blob may still exist.
+    fn delete(&self, name: &str) -> Result<(), Error>;
 }
 
 /// Whether a name from a repository is safe as part of a path or a URL.
@@ -76,6 +97,11 @@ pub struct DirectoryStorage {
 }
 
 impl DirectoryStorage {
+    /// Movers run as several users, and a file server may ignore the supplemental group of one that reads. The files are
+    /// encrypted, and Restic's have the same modes.
+    pub const FILE_MODE: u32 = 0o664;
+    pub const DIRECTORY_MODE: u32 = 0o775;
+
     /// # Errors
     /// If the file `.shards` is unreadable or invalid. Old repositories lack it.
     pub fn open(root: &Path) -> Result<Self, Error> {
@@ -100,6 +126,35 @@ impl DirectoryStorage {
             }
         }
         path.join(format!("{rest}{BLOB_SUFFIX}"))
+    }
+
+    fn store(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        // The mount point of a lost volume is an empty directory.
+        self.root.join(SHARDS_FILE).metadata()?;
+        let directory = path.parent().unwrap_or(path);
+        DirBuilder::new()
+            .recursive(true)
+            .mode(Self::DIRECTORY_MODE)
+            .create(directory)?;
+
+        // kopia names its temporary files in the same way.
+        let prefix = format!("{}.tmp.", path.file_name().unwrap_or_default().display());
+        let mut file = tempfile::Builder::new()
+            .prefix(&prefix)
+            .permissions(Permissions::from_mode(Self::FILE_MODE))
+            .tempfile_in(directory)?;
+        file.write_all(bytes)?;
+        file.as_file().sync_all()?;
+        file.persist(path)?;
+
+        // After a power failure, no index may name a pack that is missing. Some file systems cannot sync a directory.
+        for above in directory
+            .ancestors()
+            .take_while(|above| above.starts_with(&self.root))
+        {
+            let _ = File::open(above).and_then(|above| above.sync_all());
+        }
+        Ok(())
     }
 
     fn find(&self, prefix: &str) -> io::Result<Vec<Blob>> {
@@ -137,6 +192,17 @@ impl Storage for DirectoryStorage {
         let path = self.path(name);
         read_range(&path, range).map_err(|cause| failed(&path, &cause))
     }
+
+    fn write(&self, name: &str, bytes: Bytes, _: Option<&ObjectLock>) -> Result<(), Error> {
+        let path = self.path(name);
+        self.store(&path, &bytes)
+            .map_err(|cause| not_written(&path, &cause))
+    }
+
+    fn delete(&self, name: &str) -> Result<(), Error> {
+        let path = self.path(name);
+        crate::local_cache::remove(&path).map_err(|cause| not_written(&path, &cause))
+    }
 }
 
 fn read_range(path: &Path, range: Range<u64>) -> io::Result<Vec<u8>> {
@@ -147,6 +213,10 @@ fn read_range(path: &Path, range: Range<u64>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(length as usize);
     file.take(length).read_to_end(&mut bytes)?;
     Ok(bytes)
+}
+
+fn not_written(path: &Path, cause: &io::Error) -> Error {
+    Error::Storage(format!("cannot write {}: {cause}", path.display()))
 }
 
 fn failed(path: &Path, cause: &io::Error) -> Error {

@@ -59,7 +59,6 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
         ErrorClass::Unreachable => FailureClass::BackendUnreachable,
         ErrorClass::RepositoryFull => FailureClass::RepositoryFull,
         ErrorClass::SourceUnreadable => FailureClass::SourceUnreadable,
-        ErrorClass::SourceChanged => FailureClass::SourceChanged,
         ErrorClass::Damaged => FailureClass::SnapshotsDamaged,
         ErrorClass::TargetUnwritable | ErrorClass::Killed | ErrorClass::Failed => {
             FailureClass::OperationFailed

@@ -284,6 +284,7 @@ fn configure_engine(spec: &MoverJobSpec, settings: &Settings) -> Box<dyn Engine>
             central: spec.central,
             connects_on_demand: connects_on_demand(spec),
             may_create: may_create(spec),
+            clock: None,
         }),
         EngineKind::Restic => Box::new(Restic),
     }

@@ -8,7 +8,6 @@ use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredentialProvider};
 use std::env;
 use std::fmt::Display;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The variables that the webhook sets for IAM roles for service accounts (IRSA), and for EKS Pod Identity.
@@ -40,16 +39,6 @@ pub(super) fn environment() -> Vec<(&'static str, String)> {
     names
         .chain([REGION])
         .filter_map(|name| Some((name, variable(name)?)))
-        .collect()
-}
-
-/// The directories of the pod's tokens, in which the kubelet replaces the files.
-pub(super) fn token_directories() -> Vec<PathBuf> {
-    let files = environment()
-        .into_iter()
-        .filter(|(name, _)| name.ends_with("_TOKEN_FILE"));
-    files
-        .filter_map(|(_, file)| Some(Path::new(&file).parent()?.to_owned()))
         .collect()
 }
 

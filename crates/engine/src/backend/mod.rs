@@ -3,6 +3,8 @@
 
 pub(crate) mod auth;
 mod checksum;
+pub(crate) mod client;
+mod cloud;
 mod identity;
 pub(crate) mod listing;
 pub(crate) mod lock;
@@ -31,7 +33,7 @@ pub enum Location {
     Directory(PathBuf),
     /// A prefix in an S3 bucket.
     S3(Bucket),
-    /// A network service that only kopia can reach.
+    /// A network service that only the Kopia engine supports.
     Service(Service),
 }
 
@@ -48,8 +50,6 @@ pub(crate) struct KopiaStorage {
     pub(crate) environment: Vec<(&'static str, String)>,
     /// Environment variables whose values are redacted from kopia's output.
     pub(crate) secrets: Vec<(&'static str, Password)>,
-    /// The files and directories with credentials that kopia reads whenever it starts.
-    pub(crate) files: Vec<PathBuf>,
 }
 
 impl Location {
@@ -93,7 +93,14 @@ impl Location {
 
     /// Whether Holdfast has no client of its own for the storage.
     pub(crate) fn is_kopia_only(&self) -> bool {
-        matches!(self, Self::Service(_))
+        matches!(self, Self::Service(Service { cloud: None, .. }))
+    }
+
+    fn cloud(&self) -> Option<&cloud::Cloud> {
+        match self {
+            Self::Directory(_) | Self::S3(_) => None,
+            Self::Service(service) => service.cloud.as_ref(),
+        }
     }
 
     /// The text that precedes the name of every remote object.
@@ -131,7 +138,7 @@ impl Location {
                 "config": { "path": root.to_str()?, "fileMode": FILE_MODE, "dirMode": DIRECTORY_MODE },
             })),
             Self::S3(bucket) => Some(json!({ "type": "s3", "config": bucket.kopia_config() })),
-            Self::Service(_) => None,
+            Self::Service(service) => self.cloud()?.kopia_config(&service.prefix),
         }
     }
 

@@ -1,45 +1,40 @@
-//! Ends an S3 download that delivers no byte for too long, so that the S3 client sends its request again.
+//! Ends a download that delivers no byte for too long, so that the store sends its request again.
 //!
-//! reqwest's read timeout also runs while a request is being sent, so uploads need a client without it.
+//! reqwest's read timeout also runs while a request is being sent, so it would end slow uploads.
 
 use crate::outage::Timeouts;
 use async_trait::async_trait;
-use object_store::ClientOptions;
+use futures::stream;
+use http_body_util::{BodyExt as _, StreamBody};
 use object_store::client::{
-    HttpClient, HttpConnector as _, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    ReqwestConnector,
+    HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
-use tokio::sync::OnceCell;
+use std::io;
 
-/// Creates a client that applies [`Timeouts::read`] to the requests that change nothing.
-pub(super) fn connect(options: &ClientOptions) -> object_store::Result<HttpClient> {
-    let with_timeout = options.clone().with_read_timeout(Timeouts::current().read);
-    Ok(HttpClient::new(Clients {
-        for_reads: ReqwestConnector::default().connect(&with_timeout)?,
-        for_writes: OnceCell::new(),
-        options: options.clone(),
-    }))
-}
-
+/// An HTTP client that applies [`Timeouts::read`] to the requests that change nothing.
 #[derive(Debug)]
-struct Clients {
-    for_reads: HttpClient,
-    /// Created on first use, because each client parses the system's certificates.
-    for_writes: OnceCell<HttpClient>,
-    options: ClientOptions,
-}
+pub(super) struct ReadTimeout(pub(super) HttpClient);
 
 #[async_trait]
-impl HttpService for Clients {
+impl HttpService for ReadTimeout {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        if request.method().is_safe() {
-            return self.for_reads.execute(request).await;
+        if !request.method().is_safe() {
+            return self.0.execute(request).await;
         }
 
-        let connect = || async { ReqwestConnector::default().connect(&self.options) };
-        match self.for_writes.get_or_try_init(connect).await {
-            Ok(client) => client.execute(request).await,
-            Err(cause) => Err(HttpError::new(HttpErrorKind::Unknown, cause)),
-        }
+        let (head, body) = in_time(self.0.execute(request)).await??.into_parts();
+        let frames = stream::try_unfold(body, |mut body| async move {
+            let frame = in_time(body.frame()).await?.transpose()?;
+            Ok::<_, HttpError>(frame.map(|frame| (frame, body)))
+        });
+        Ok(HttpResponse::from_parts(
+            head,
+            HttpResponseBody::new(StreamBody::new(frames)),
+        ))
     }
+}
+
+async fn in_time<T>(step: impl Future<Output = T>) -> Result<T, HttpError> {
+    let result = tokio::time::timeout(Timeouts::current().read, step).await;
+    result.map_err(|_| HttpError::new(HttpErrorKind::Timeout, io::Error::other("operation timed out")))
 }

@@ -1,7 +1,8 @@
 //! The S3 backend: its credentials, kopia's arguments for it, and its client.
 
 use super::checksum::{Signer, WithChecksum};
-use super::listing::{self, CheckedClient, Depth};
+use super::client::{self, Connector};
+use super::listing::{self, Depth};
 use super::{Error, KopiaStorage, MountedFiles, finish_within, identity, path_flag, request_runtime};
 use crate::outage::Outage;
 use crate::{EngineError, ErrorClass, Password, diagnosis};
@@ -11,8 +12,8 @@ use holdfast_protocol::BACKEND_CA;
 use holdfast_protocol::backend::BucketAccess;
 use holdfast_s3::region;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider};
-use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
-use object_store::{Certificate, ClientOptions, ObjectStoreExt as _, RetryConfig, StaticCredentialProvider};
+use object_store::client::{HttpClient, HttpConnector as _, ReqwestConnector};
+use object_store::{Certificate, ClientOptions, ObjectStoreExt as _, StaticCredentialProvider};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::path::Path;
@@ -46,9 +47,6 @@ pub struct S3Credentials {
     /// `AWS_SESSION_TOKEN`.
     pub session: Option<Password>,
 }
-
-/// The age of a failed request up to which it is sent again. A retry reuses the signature, which expires after 15 minutes.
-const RETRY_PERIOD: Duration = Duration::from_secs(10 * 60);
 
 /// The time limit for requests without which an operation can continue.
 const OPTIONAL_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,7 +115,6 @@ impl Bucket {
                 arguments,
                 environment: identity::environment(),
                 secrets: Vec::new(),
-                files: identity::token_directories(),
             });
         };
 
@@ -128,7 +125,6 @@ impl Bucket {
             // The access key ID is not secret and may be a common word.
             environment: vec![(KEY_ID, keys.id.clone())],
             secrets,
-            files: Vec::new(),
         })
     }
 
@@ -209,21 +205,25 @@ impl Bucket {
     pub(super) fn store(&self) -> Result<AmazonS3, Error> {
         let options = self.client_options()?;
         let signer = self.signer()?;
+        let credentials = Arc::clone(&signer.credentials);
+        let http = HttpClient::new(WithChecksum {
+            inner: client::http(&options)?,
+            signer: Some(signer),
+        });
+
         let builder = AmazonS3Builder::new()
             .with_bucket_name(&self.access.name)
             .with_region(self.signing_region())
             .with_endpoint(self.url())
-            .with_credentials(Arc::clone(&signer.credentials))
+            .with_credentials(credentials)
             .with_virtual_hosted_style_request(false)
             .with_client_options(options)
-            .with_http_connector(Connector(signer))
+            .with_http_connector(Connector(http))
+            // As in the CLIs of both engines, TLS and the signed MD5 protect an upload without a second hash.
+            .with_unsigned_payload(!self.access.disable_tls)
             // The engine deletes one object at a time, and some servers lack `DeleteObjects`.
             .with_disable_bulk_delete(true)
-            .with_retry(RetryConfig {
-                max_retries: 5,
-                retry_timeout: RETRY_PERIOD,
-                ..RetryConfig::default()
-            });
+            .with_retry(client::retries());
         Ok(builder.build()?)
     }
 
@@ -300,12 +300,9 @@ impl Bucket {
     }
 
     pub(super) fn client_options(&self) -> Result<ClientOptions, Error> {
-        let options = ClientOptions::new()
+        let options = client::options()
             .with_allow_http(self.access.disable_tls)
-            .with_allow_invalid_certificates(self.access.insecure_skip_verify)
-            // No total time suits a slow link. Downloads have a read timeout, and the mover ends an upload that stalls.
-            .with_timeout_disabled()
-            .with_connect_timeout(Duration::from_secs(15));
+            .with_allow_invalid_certificates(self.access.insecure_skip_verify);
         let Some(pem) = &self.ca_bundle else {
             return Ok(options);
         };
@@ -320,18 +317,6 @@ impl Bucket {
             options.with_no_system_certificates(true),
             ClientOptions::with_root_certificate,
         ))
-    }
-}
-
-#[derive(Debug)]
-struct Connector(Signer);
-
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(WithChecksum {
-            inner: HttpClient::new(CheckedClient(super::read_timeout::connect(options)?)),
-            signer: self.0.clone(),
-        }))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The network services that only the Kopia engine supports: their credentials, and kopia's arguments for them.
 
+use super::cloud::Cloud;
 use super::{KopiaStorage, MountedFiles, path_flag};
 use crate::{EngineError, Password};
 use percent_encoding::percent_decode_str;
@@ -9,12 +10,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::{fmt, fs, io};
 
-/// A location for which Holdfast has no client of its own, with its credentials.
+/// A location on one of these services, with its credentials.
 #[derive(Debug, Clone, Default)]
 pub struct Service {
     description: String,
     /// The text that precedes the name of every object.
     pub(super) prefix: String,
+    /// `None` if Holdfast has no client of its own.
+    pub(super) cloud: Option<Cloud>,
     /// kopia's storage type and its flags.
     arguments: Vec<String>,
     environment: Vec<(&'static str, String)>,
@@ -42,6 +45,12 @@ impl Service {
         Ok(Self {
             description: format!("azure://{container}/{prefix} in account {account}"),
             prefix: prefix.to_owned(),
+            cloud: Some(Cloud::Azure {
+                account: account.to_owned(),
+                container: container.to_owned(),
+                secret: secret.1.clone(),
+                is_sas: secret.0 == SAS,
+            }),
             arguments: vec![
                 "azure".to_owned(),
                 format!("--storage-account={account}"),
@@ -66,6 +75,10 @@ impl Service {
         Ok(Self {
             description: format!("gs://{bucket}/{prefix}"),
             prefix: prefix.to_owned(),
+            cloud: Some(Cloud::Gcs {
+                bucket: bucket.to_owned(),
+                key: Password::new(key.clone()),
+            }),
             arguments: vec![
                 "gcs".to_owned(),
                 format!("--bucket={bucket}"),
@@ -137,7 +150,6 @@ impl Service {
             arguments,
             environment: self.environment.clone(),
             secrets: self.secrets.clone(),
-            files: self.files.iter().map(|(flag, _)| home.join(flag)).collect(),
         })
     }
 }

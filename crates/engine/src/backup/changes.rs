@@ -88,7 +88,6 @@ impl Changes {
         let ctime = changed(found).unwrap_or(Timestamp::MAX);
         let since = parent.map_or(Timestamp::MAX, |(_, record)| record.since);
         self.newest = self.newest.max(Some(ctime));
-        self.names.add(path);
 
         // Every engine reads a file whose last change is an ordinary write after the parent.
         let is_written = |time| parent.is_some_and(|(parent, _)| parent.end < Some(time));
@@ -170,7 +169,7 @@ pub(super) fn modified(file: &Metadata) -> Option<Timestamp> {
     file.modified().ok()?.try_into().ok()
 }
 
-pub(super) fn changed(file: &Metadata) -> Option<Timestamp> {
+pub(crate) fn changed(file: &Metadata) -> Option<Timestamp> {
     Timestamp::new(file.ctime(), file.ctime_nsec().try_into().ok()?).ok()
 }
 

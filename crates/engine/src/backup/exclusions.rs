@@ -1,9 +1,8 @@
-//! Reads a source's ignore file, and predicts which entries a backup excludes because of ignore rules or cache directory tags.
+//! Reads a source's ignore file, and decides which entries a backup excludes because of ignore rules or cache directory tags.
 
 use crate::BackupRequest;
-use crate::backup::request;
+use crate::backup::rules::Rules;
 use holdfast_protocol::metadata::BackupMetadata;
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use rustix::fs::{Mode, OFlags};
 use std::fs::File;
 use std::io::Read as _;
@@ -15,28 +14,24 @@ const CACHE_SIGNATURE: [u8; 43] = *b"Signature: 8a477f597d28d172789f06886806bc55
 
 /// The name of the file in a source's root whose rules a Kopia backup applies.
 pub(crate) const IGNORE_FILE: &str = ".kopiaignore";
-/// The rules become arguments of kopia, and a part of its policy.
+/// The volume's owner writes the rules, and every path is matched against them.
 const MAX_FILE_BYTES: u64 = 64 << 10;
 const MAX_FILE_RULES: usize = 1000;
 
 /// A directory of a source, with the ignore rules of the source.
 pub(crate) struct Directory {
     pub(crate) path: PathBuf,
-    rules: Arc<Gitignore>,
+    root: Arc<Path>,
+    rules: Arc<Rules>,
 }
 
 impl Directory {
-    /// The root of a source. Later `rules` override earlier ones.
+    /// The root of a source. Later `rules` override earlier ones, and an invalid one has no effect.
     pub(crate) fn root(path: &Path, rules: &[String]) -> Self {
-        let mut builder = GitignoreBuilder::new(path);
-        // kopia does not read `[^` as a negation.
-        for rule in rules.iter().filter(|rule| !rule.contains("[^")) {
-            // An invalid rule is predicted to exclude nothing.
-            let _ = builder.add_line(None, &request::escape_braces(rule.trim_start()));
-        }
         Self {
             path: path.to_owned(),
-            rules: Arc::new(builder.build().unwrap_or_else(|_| Gitignore::empty())),
+            root: path.into(),
+            rules: Arc::new(Rules::new(rules)),
         }
     }
 
@@ -44,13 +39,15 @@ impl Directory {
     pub(crate) fn child(&self, path: PathBuf) -> Self {
         Self {
             path,
+            root: Arc::clone(&self.root),
             rules: Arc::clone(&self.rules),
         }
     }
 
     /// Whether the rules exclude an entry of this directory.
     pub(crate) fn ignores(&self, entry: &Path, is_dir: bool) -> bool {
-        self.rules.matched(entry, is_dir).is_ignore()
+        let relative = entry.strip_prefix(&self.root).unwrap_or(entry);
+        self.rules.exclude(relative, is_dir)
     }
 }
 
@@ -72,27 +69,7 @@ pub(crate) fn file_rules(root: &Path) -> Option<Vec<String>> {
         .map(str::trim_start);
     let rules: Vec<_> = lines.filter(|line| !line.is_empty()).map(str::to_owned).collect();
     let is_small = length as u64 <= MAX_FILE_BYTES && rules.len() <= MAX_FILE_RULES;
-    (is_small && rules.iter().all(|rule| is_valid(rule))).then_some(rules)
-}
-
-/// Whether kopia can parse a rule (`internal/wcmatch`). One that it cannot parse would fail every backup.
-fn is_valid(rule: &str) -> bool {
-    const CLASSES: &str = "alnum alpha ascii blank cntrl digit graph lower print punct space upper xdigit";
-
-    let rule = rule.strip_suffix('/').unwrap_or(rule).to_owned();
-    let rule = CLASSES
-        .split(' ')
-        .fold(rule, |rule, class| rule.replace(&format!("[[:{class}:]"), "["));
-    let mut is_in_brackets = false;
-    let mut characters = rule.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' if characters.next().is_none() => return false,
-            '[' | ']' => is_in_brackets = character == '[',
-            _ => {}
-        }
-    }
-    !is_in_brackets && !rule.contains("[:") && !rule.contains('\0')
+    (is_small && Rules::are_valid(&rules)).then_some(rules)
 }
 
 /// Appends the [`file_rules`] to those of a request, unless it is for a safety backup.

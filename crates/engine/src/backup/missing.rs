@@ -30,14 +30,12 @@ impl Names {
 }
 
 /// Logs and counts the entries that the new `snapshot` of `root` lacks. A listing can only miss an entry that was
-/// replaced, which gives it and its directory a later ctime than any that the scan has seen. Rules that are
-/// `unknown` to the scan may exclude anything in those directories.
+/// replaced, which gives it and its directory a later ctime than any that the scan has seen.
 pub(crate) fn count<R: Reader>(
     open: impl FnOnce() -> Result<R, EngineError>,
     snapshot: &SnapshotInfo,
     root: &Path,
     scan: &Changes,
-    unknown: &[String],
 ) -> Result<usize, EngineError> {
     let scanned = scan.newest.min(Some(snapshot.start));
     let is_touched = |path: &Path| {
@@ -47,15 +45,8 @@ pub(crate) fn count<R: Reader>(
         })
     };
 
-    let is_known = |path: &Path| !unknown.iter().any(|other| path.starts_with(root.join(other)));
-
     let mut paths = Vec::new();
-    for (directory, names) in scan
-        .names
-        .0
-        .iter()
-        .filter(|(path, _)| is_touched(path) && is_known(path))
-    {
+    for (directory, names) in scan.names.0.iter().filter(|(path, _)| is_touched(path)) {
         let names = names.split(|byte| *byte == b'/').map(OsStr::from_bytes);
         let entries = names.map(|name| directory.join(name));
         paths.extend(entries.filter(|path| is_touched(path) && !is_cache(path)));
@@ -68,7 +59,12 @@ pub(crate) fn count<R: Reader>(
     for (path, _) in stored::entries(&open()?, snapshot, root, missing.clone())? {
         missing.remove(path);
     }
-    // A journal or a lock file that comes and goes has not existed throughout.
+    Ok(count_existing(missing))
+}
+
+/// Logs and counts those of the `missing` entries that exist for a second. A journal or a lock file that comes and goes has not
+/// existed throughout the backup.
+pub(crate) fn count_existing(mut missing: BTreeSet<&Path>) -> usize {
     let started = Instant::now();
     while !missing.is_empty() && started.elapsed() < Duration::from_secs(1) {
         std::thread::sleep(Duration::from_millis(5));
@@ -77,7 +73,7 @@ pub(crate) fn count<R: Reader>(
     for path in &missing {
         eprintln!("the backup lacks {path:?}, which was replaced while its directory was read");
     }
-    Ok(missing.len())
+    missing.len()
 }
 
 /// The value of [`TAG_MISSING`].

@@ -6,8 +6,46 @@ pub(crate) mod exclusions;
 pub(crate) mod missing;
 pub(crate) mod read_error;
 pub(crate) mod request;
+mod rules;
 pub mod sample;
 pub mod savings;
 pub(crate) mod stale;
 pub(crate) mod stored;
 pub mod survey;
+
+use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
+use stale::Risk;
+use survey::{Prepare, Survey};
+
+/// What the safeguards before the reading of a volume leave for those during and after it.
+pub(crate) struct Prepared {
+    pub(crate) paged_files: databases::PagedFiles,
+    pub(crate) changes: changes::Changes,
+    /// Whether most files have a new ctime, and their comparison with the parent is postponed.
+    pub(crate) is_postponed: bool,
+}
+
+/// Runs the safeguards that precede the reading of a directory, with the engine's `survey` of it. They complete the request's
+/// tags, and set `force_hash_percent` to 100 if `parent` may have outdated contents.
+pub(crate) fn prepare(
+    repository: &dyn Repository,
+    request: &mut BackupRequest,
+    parent: Option<&SnapshotInfo>,
+    survey: impl FnOnce(&mut BackupRequest, Risk<'_>) -> Result<Survey, EngineError>,
+    prepare: Prepare<'_>,
+) -> Result<Prepared, EngineError> {
+    let started = jiff::Timestamp::now();
+    let risk = Risk::of(parent);
+    let mut survey = survey(request, risk)?;
+    let mut changes = std::mem::take(&mut survey.changes);
+    let paged_files = std::mem::take(&mut survey.paged_files);
+
+    databases::record_absent_log(request, &paged_files);
+    prepare(request, survey, parent);
+    let is_postponed = stale::check(repository, request, risk, &mut changes, started);
+    Ok(Prepared {
+        paged_files,
+        changes,
+        is_postponed,
+    })
+}

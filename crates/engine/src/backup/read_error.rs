@@ -1,9 +1,6 @@
 //! Explains why an engine could not read a file or directory of the volume, if permissions are not the cause.
 //!
 //! Both engines report such an error as `<absolute path>: <the system's message>`. The explanations quote only the path.
-//!
-//! kopia stops at an entry that the application has just deleted, and cannot ignore that error without ignoring
-//! unreadable files too. On a live volume, the error is therefore temporary, and a retry reuses the uploaded data.
 
 use crate::files::shown;
 use crate::{EngineError, ErrorClass};
@@ -38,24 +35,6 @@ pub(crate) fn unreadable_for_all(report: &str, root: &Path, engine: EngineKind) 
          its directory to spec.files.ignoreRules in the SnapshotPolicy{alternative}"
     );
     Some(EngineError::explained(ErrorClass::Failed, CONTEXT, why, &advice))
-}
-
-/// The error for a `report` that an entry of the live volume at `root` no longer exists. `None` if the whole volume is gone.
-pub(crate) fn deleted_entry(report: &str, root: &Path) -> Option<EngineError> {
-    let path = failed_entry(report, root, "no such file or directory")?;
-    if is_gone(root) {
-        return None;
-    }
-
-    let why = format!("{path} was deleted from the volume while it was being read");
-    let advice = "If this keeps happening, set spec.copyMethod: Snapshot in the SnapshotPolicy, or add temporary files to \
-        its spec.files.ignoreRules";
-    Some(EngineError::explained(
-        ErrorClass::SourceChanged,
-        CONTEXT,
-        why,
-        advice,
-    ))
 }
 
 /// Whether `root` is missing, is unreadable or has only system directories. An unmounted volume leaves an empty directory.

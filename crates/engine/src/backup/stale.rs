@@ -10,7 +10,6 @@ use crate::files::{Entry, FileKind};
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 
@@ -85,11 +84,6 @@ fn is_recent(file: &Metadata, parent: &SnapshotInfo, since: Timestamp) -> bool {
     is_modified || other_times.any(|time| (since..=ended).contains(&time))
 }
 
-/// Whether a backup with these `tags` records what it reads, as every backup of a PVC does. No later backup trusts any other.
-pub(crate) fn applies(tags: &BTreeMap<String, String>) -> bool {
-    BackupMetadata::from_tags(tags).is_some()
-}
-
 /// Makes the request read every file, unless the parent has the contents of all files that it would skip, or their
 /// comparison is postponed. The scan for `changes` has `started` at that time. Returns whether most files have a new ctime.
 pub(crate) fn check(
@@ -113,7 +107,7 @@ pub(crate) fn check(
     let cause = match risk {
         _ if percent == Some(100) => None,
         Risk::NoFile => None,
-        Risk::AnyFile => Some("the previous backup is unfinished, or from another tool or release".into()),
+        Risk::AnyFile => Some("the previous backup is from another tool or release".into()),
         Risk::SomeFiles { parent, record, .. } => {
             let root = request.read_from.metadata();
             changes.is_root_touched = root.is_ok_and(|root| changed(&root) >= Some(record.since));

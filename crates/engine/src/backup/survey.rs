@@ -86,7 +86,7 @@ pub struct Survey {
     /// The logical size of the files in bytes.
     pub bytes: u64,
     pub savings: Savings,
-    /// See [`holdfast_protocol::metadata::BackupMetadata::unapplied_ignore_files`]. Only Kopia's scan sets this.
+    /// See [`holdfast_protocol::metadata::BackupMetadata::unapplied_ignore_files`]. Only Kopia sets this.
     pub unapplied_ignore_files: Option<String>,
 }
 
@@ -146,6 +146,7 @@ impl Survey {
             }
 
             survey.add(&path, &found, risk);
+            survey.changes.names.add(&path);
             if found.is_dir() {
                 subdirectories.push(directory.child(path));
             }

@@ -22,7 +22,6 @@ pub(super) enum CommandPhase {
     Connecting,
     /// Any other command on an open repository.
     Working,
-    BackingUp,
 }
 
 /// Messages that indicate a storage backend error, besides those in [`diagnosis`].
@@ -51,9 +50,6 @@ const WRITING: [&str; 3] = [
     "no space left on device",
     "disk quota exceeded",
 ];
-
-/// Messages that indicate an unreadable backup source.
-const SOURCE: [&str; 2] = ["unable to get local filesystem entry", "unsupported source"];
 
 /// Messages that kopia prints for corrupt, truncated or missing repository data. Only [`is_damage`] rules out other causes.
 pub(super) const DAMAGE: [&str; 7] = [
@@ -113,9 +109,6 @@ pub(super) fn class(phase: CommandPhase, stderr: &str) -> ErrorClass {
         };
     }
 
-    if phase == CommandPhase::BackingUp && contains_any(stderr, &SOURCE) {
-        return ErrorClass::SourceUnreadable;
-    }
     storage_class(stderr).unwrap_or(ErrorClass::Failed)
 }
 
@@ -136,14 +129,13 @@ fn storage_class(stderr: &str) -> Option<ErrorClass> {
     diagnosis::storage_class(stderr).or(is_from_storage.then_some(ErrorClass::Unreachable))
 }
 
-/// kopia's final error message without per-file lines, shortened to [`SUMMARY_LIMIT`] bytes.
+/// kopia's final error message, shortened to [`SUMMARY_LIMIT`] bytes.
 pub(super) fn summary(stderr: &str) -> String {
     let stderr = diagnosis::without_html(stderr);
     let lines: Vec<&str> = stderr
         .lines()
         .map(str::trim)
-        .filter(|line| !line.is_empty() && !is_file_error(line) && !line.starts_with("Snapshotting "))
-        .filter(|line| !line.starts_with("-----"))
+        .filter(|line| !line.is_empty() && !line.starts_with("-----"))
         .collect();
 
     // A stack trace follows the cause of a crash.
@@ -212,11 +204,6 @@ fn shortened(text: &str) -> String {
     format!("{start}…{end}")
 }
 
-/// Whether the line quotes a source file name, which is untrusted input.
-pub(super) fn is_file_error(line: &str) -> bool {
-    line.starts_with("Error when processing ") || line.starts_with("Ignored error when processing ")
-}
-
 /// Whether the error of a file says that kopia could read the file but not store it.
 pub(super) fn is_failed_upload(error: &str) -> bool {
     // An error of the source has an absolute path, whose names could be anything.
@@ -224,37 +211,9 @@ pub(super) fn is_failed_upload(error: &str) -> bool {
     before_path.contains("unable to write content")
 }
 
-/// The storage error for which kopia has skipped a file. Unlike the manifest, stderr names every skipped file.
-pub(super) fn skipped_upload(context: &str, stderr: &str) -> Option<EngineError> {
-    let (_path, error) = stderr
-        .lines()
-        .filter_map(|line| {
-            line.strip_prefix("Ignored error when processing \"")?
-                .split_once("\": ")
-        })
-        .find(|(_path, error)| is_failed_upload(error))?;
-    Some(EngineError::storage(context, summary(error)))
-}
-
-/// The error of a running backup whose storage is full or denies its requests. The backup has failed by then, but kopia
-/// would retry each remaining chunk of the file for 20 seconds, which takes hours for a few gigabytes.
-pub(super) fn refused_upload(context: &str, stderr: &str) -> Option<EngineError> {
-    let line = stderr
-        .lines()
-        .find(|line| line.starts_with("async write error: "))?;
-    let error = EngineError::storage(context, shortened(storage_cause(line)?));
-    let is_refused = [ErrorClass::RepositoryFull, ErrorClass::CredentialsRefused].contains(&error.class());
-    (is_refused || diagnosis::is_lasting_refusal(line)).then_some(error)
-}
-
 pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> EngineError {
-    let stderr: String = result
-        .stderr
-        .lines()
-        .filter(|line| !is_file_error(line))
-        .flat_map(|line| [line, "\n"])
-        .collect();
-    let class = class(phase, &stderr);
+    let stderr = &result.stderr;
+    let class = class(phase, stderr);
 
     let is_host_key = class == ErrorClass::CredentialsRefused && stderr.contains("knownhosts: ");
     let remedy = if is_host_key {
@@ -264,7 +223,7 @@ pub(super) fn failed(context: &str, phase: CommandPhase, result: &Output) -> Eng
     } else {
         advice(class)
     };
-    EngineError::new(class, context, summary(&stderr), remedy)
+    EngineError::new(class, context, summary(stderr), remedy)
 }
 
 pub(super) fn advice(class: ErrorClass) -> &'static str {
@@ -282,7 +241,7 @@ pub(super) fn advice(class: ErrorClass) -> &'static str {
         }
         ErrorClass::TargetUnwritable => TARGET_ADVICE,
         ErrorClass::Damaged => DAMAGED_ADVICE,
-        ErrorClass::SourceChanged | ErrorClass::Killed | ErrorClass::Failed => "See the log of the Job's pod",
+        ErrorClass::Killed | ErrorClass::Failed => "See the log of the Job's pod",
     }
 }
 
@@ -302,7 +261,6 @@ mod tests {
         ] {
             assert_eq!(class(CommandPhase::Connecting, stderr), connecting);
             assert_eq!(class(CommandPhase::Working, stderr), working);
-            assert_eq!(class(CommandPhase::BackingUp, stderr), working);
         }
     }
 
@@ -324,30 +282,10 @@ mod tests {
             "no snapshots matched 0123",
             "object not found",
         ] {
-            for phase in [
-                CommandPhase::Connecting,
-                CommandPhase::Working,
-                CommandPhase::BackingUp,
-            ] {
+            for phase in [CommandPhase::Connecting, CommandPhase::Working] {
                 assert_eq!(class(phase, stderr), ErrorClass::Failed, "{stderr}");
             }
         }
-    }
-
-    #[test]
-    fn source_file_name_does_not_affect_class() {
-        let stderr = "Snapshotting a@b:/c ...\nError when processing \"invalid repository password\": open: no\n\
-                      running in write session: Found 1 fatal error(s) while snapshotting a@b:/c.\n";
-        let result = Output {
-            success: false,
-            stdout: Vec::new(),
-            stderr: stderr.to_owned(),
-            truncated: false,
-        };
-        let error = failed("the backup failed", CommandPhase::BackingUp, &result);
-        assert_eq!(error.class(), ErrorClass::Failed);
-        assert!(error.to_string().contains("Found 1 fatal error(s)"), "{error}");
-        assert!(!error.to_string().contains("password"), "{error}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! This is only a shortcut. If it gives no result or an unexpected one, the caller asks kopia, which reports the cause.
 
 use crate::Location;
-use crate::backend::finish_within;
+use crate::backend::client::Client;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use holdfast_kopia_format::FORMAT_BLOB;
 use holdfast_protocol::ids::RepositoryId;
@@ -61,10 +61,12 @@ fn read(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
 
 fn download(at: &Location, blob: &str, timeout: Duration) -> Option<Vec<u8>> {
     let key = super::reader::object_key(at.prefix(), blob)?;
-    let store = at.s3_client().ok()?;
-    let get = async { store.get(&key).await?.bytes().await };
+    let Client { store, runtime, .. } = Client::of(at).ok()?;
+    let get = async move { store.get(&key).await?.bytes().await };
+    // The caller's thread may run another runtime, in which this one cannot block.
+    let task = runtime.spawn(async move { tokio::time::timeout(timeout, get).await });
 
-    match finish_within(timeout, get)? {
+    match futures::executor::block_on(task).ok()?.ok()? {
         Ok(content) => Some(content.to_vec()),
         Err(error) => matches!(error, object_store::Error::NotFound { .. }).then(Vec::new),
     }

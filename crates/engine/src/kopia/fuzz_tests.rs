@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::classify::{self, CommandPhase};
-use super::{entry, foreign_objects, maintenance, output, progress};
+use super::{entry, foreign_objects, maintenance, output};
 use crate::ErrorClass;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -36,12 +36,8 @@ fn mutated(stream: &str) -> impl Strategy<Value = String> + use<> {
 proptest! {
     #[test]
     fn stderr_never_panics_or_makes_an_open_repository_absent(stderr in mutated("stderr")) {
-        progress::bytes_done(&stderr);
-        progress::strip(&stderr);
         prop_assert!(classify::summary(&stderr).chars().count() <= 601);
-        for phase in [CommandPhase::Working, CommandPhase::BackingUp] {
-            prop_assert_ne!(classify::class(phase, &stderr), ErrorClass::NotInitialized);
-        }
+        prop_assert_ne!(classify::class(CommandPhase::Working, &stderr), ErrorClass::NotInitialized);
     }
 
     #[test]

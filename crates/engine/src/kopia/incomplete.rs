@@ -1,7 +1,7 @@
-//! Deletes the incomplete snapshots that interrupted backups leave behind.
+//! Deletes the incomplete snapshots that long and interrupted backups leave behind.
 //!
-//! kopia saves a checkpoint every 45 minutes, and deletes it only during a later backup of the same source. Until then,
-//! the checkpoint keeps data that no Snapshot owns and no quota counts. So does [`metadata`] that no backup names.
+//! A long backup saves checkpoints, and deletes none. They keep data that no Snapshot owns and no quota counts. So does
+//! [`metadata`] that no backup names.
 
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::output::{self, Manifest};

@@ -1,4 +1,5 @@
-//! The Kopia engine, which drives the official kopia CLI as a child process. Restores and checks read through [`reader`].
+//! The Kopia engine. It writes a [`backup`] itself, and restores and checks through its [`reader`]. The official kopia CLI, as a
+//! child process, makes every other change to a repository.
 //!
 //! - Reads use a read-only connection, and neither index lists nor the format blob are cached.
 //! - Only full manifest ids from a fresh listing are passed to `snapshot delete`.
@@ -9,9 +10,7 @@
 //! and confirm deletions with a later listing.
 
 mod backup;
-mod block;
 mod cache;
-mod checks;
 mod classify;
 mod command;
 mod entry;
@@ -23,31 +22,25 @@ mod fuzz_tests;
 mod incomplete;
 mod late_tags;
 mod layout;
+mod listing;
 mod maintenance;
 mod memory;
 mod metadata;
 mod output;
-mod parents;
 mod policy;
 mod probe;
-mod progress;
 mod reader;
 mod repair;
 mod replica;
 mod restore;
-mod routine;
-mod sandbox;
 mod server;
-mod source_check;
-mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
 mod unchanged;
 mod verify;
 
-use crate::backup::stale::{self, Risk};
-use crate::backup::survey::{Prepare, Survey};
-use crate::backup::{databases, missing, request};
+use crate::backup::survey::Prepare;
+use crate::backup::{missing, request};
 use crate::{
     BackupRequest, Damage, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
     Password, PinChange, ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions, RestorePlan,
@@ -59,17 +52,13 @@ pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Session};
 use holdfast_kopia_format::{FORMAT_BLOB, Keys};
 use holdfast_protocol::ids::{RepositoryId, SnapshotId};
-use holdfast_protocol::metadata::BackupMetadata;
-use holdfast_protocol::work::{EngineKind, KopiaFormat, Throttle, VerifyTuning};
+use holdfast_protocol::work::{KopiaFormat, Throttle, VerifyTuning};
 use jiff::Timestamp;
 use layout::Contents;
 pub use layout::FORMAT;
 use output::{Manifests, Row, Status};
-use parents::Parents;
 pub use replica::{BlobTimes, Blobs, Replica};
 use serde_json::{Value, json};
-use source_check::SourceCheck;
-use source_scan::{Exclusions, SourceUse};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -116,6 +105,8 @@ pub struct Kopia {
     /// Whether the caller creates a repository that [`Engine::open`] does not find. kopia then need not confirm that there
     /// is none, because it creates one only in empty storage.
     pub may_create: bool,
+    /// The clock that dates what a backup writes, and decides when it saves a checkpoint. `None` is the system's.
+    pub clock: Option<fn() -> Timestamp>,
 }
 
 /// An open kopia repository.
@@ -128,7 +119,10 @@ pub struct Connection {
     format_blob: Vec<u8>,
     backup_progress: Option<ProgressCounter>,
     tuning: VerifyTuning,
-    backup_reads: checks::BackupReads,
+    /// The result of [`Repository::list_before_backup`], until the backup takes it.
+    listed: Option<listing::SourceState>,
+    /// The listing that has confirmed the last backup, until [`Repository::list_after_backup`] takes it.
+    listed_after: Option<Listing>,
     /// Whether Holdfast's reader assists a backup, and shares its downloads with kopia.
     shares_cache: bool,
     password: Password,
@@ -273,7 +267,8 @@ impl Connection {
             format_blob: Vec::new(),
             backup_progress: None,
             tuning: VerifyTuning::default(),
-            backup_reads: checks::BackupReads::default(),
+            listed: None,
+            listed_after: None,
             shares_cache: false,
             password: password.clone(),
             keys: OnceLock::new(),
@@ -320,8 +315,11 @@ impl Connection {
         self.at.directory().map_or(Ok(()), layout::require_repository)
     }
 
-    /// Creates the writable connection, unless it exists.
-    fn connect_for_writing(&self, context: &str) -> Result<(), EngineError> {
+    fn clock(&self) -> fn() -> Timestamp {
+        self.settings.clock.unwrap_or(Timestamp::now)
+    }
+
+    fn check_writable(&self, context: &str) -> Result<(), EngineError> {
         if self.at.point_in_time().is_some() {
             return Err(EngineError::new(
                 ErrorClass::Failed,
@@ -330,7 +328,12 @@ impl Connection {
                 "Use this repository only for restores",
             ));
         }
+        Ok(())
+    }
 
+    /// Creates the writable connection, unless it exists.
+    fn connect_for_writing(&self, context: &str) -> Result<(), EngineError> {
+        self.check_writable(context)?;
         if self.session.connected(Access::ReadWrite) {
             return Ok(());
         }
@@ -578,10 +581,10 @@ impl Repository for Connection {
     }
 
     fn list_for_browsing(&self, source: &SourceId) -> Result<Listing, EngineError> {
-        match self.snapshots_without_kopia(source) {
-            Some(manifests) => self
+        match self.source_state_without_kopia(source) {
+            Some(state) => self
                 .check_unique_id("cannot list backups")
-                .map(|()| manifests.listing),
+                .map(|()| state.listing),
             None => self.list_source(source),
         }
     }
@@ -599,11 +602,15 @@ impl Repository for Connection {
         source: &SourceId,
         _known: Option<&crate::KnownSnapshots>,
     ) -> Result<Listing, EngineError> {
-        self.list_and_read_policy(source)
+        self.shares_cache = !self.settings.central;
+        let state = self.source_state(source)?;
+        Ok(self.listed.insert(state).listing.clone())
     }
 
     fn list_after_backup(&mut self, source: &SourceId) -> Result<Listing, EngineError> {
-        match self.backup_reads.listing.take() {
+        // If no backup has taken the first listing, this Job has only checked that of an earlier attempt.
+        let unused = self.listed.take().map(|state| state.listing);
+        match self.listed_after.take().or(unused) {
             Some(listing) => {
                 self.check_unique_id("cannot list backups")?;
                 Ok(listing)
@@ -612,48 +619,12 @@ impl Repository for Connection {
         }
     }
 
-    fn may_be_partial(&self, snapshot: &SnapshotInfo, listing: &Listing) -> bool {
-        // Only the attempt that ran kopia has seen whether the other errors came from the storage.
-        let has_unrecorded_errors = snapshot
-            .sizes
-            .is_some_and(|sizes| sizes.files_failed > output::MAX_RECORDED_ERRORS);
-        // That attempt may also have ended before it amended the metadata.
-        let is_live = SourceUse::of(BackupMetadata::from_tags(&snapshot.tags).as_ref()) == SourceUse::Live;
-        let may_need_amending = is_live && metadata::Stored::of(snapshot).is_some();
-        let lacks_files = missing::recorded(&snapshot.tags) > 0;
-        has_unrecorded_errors
-            || lacks_files
-            || may_need_amending
-            || parents::reused_unchecked(snapshot, listing)
-    }
-
-    fn finish_interrupted(
-        &self,
-        request: &BackupRequest,
-        snapshot: &SnapshotInfo,
-    ) -> Result<SnapshotInfo, EngineError> {
-        match databases::changed_since(request, snapshot, EngineKind::Kopia) {
-            Some(name) => Ok(self
-                .read_back(snapshot, &[late_tags::changed_database(name)], None)?
-                .0),
-            None => Ok(snapshot.clone()),
-        }
+    fn may_be_partial(&self, snapshot: &SnapshotInfo) -> bool {
+        missing::recorded(&snapshot.tags) > 0
     }
 
     fn check_safety_backup(&self, source: &SourceId, root: &Path) -> Result<(), EngineError> {
-        let files = self.files_of_safety_backup(source)?;
-        let check = SourceCheck {
-            root,
-            central: self.settings.central,
-        };
-        source_scan::scan(
-            &check,
-            &files,
-            &crate::BackupOptions::default(),
-            Exclusions::Forbidden,
-            Risk::NoFile,
-        )
-        .map(drop)
+        self.check_exclusions(source, root)
     }
 
     fn survey_and_back_up(
@@ -662,70 +633,10 @@ impl Repository for Connection {
         prepare: Prepare<'_>,
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
-        const CONTEXT: &str = "the backup failed";
-
-        if requests.is_empty() {
-            return Ok(());
-        }
-
-        let checks::BackupReads {
-            mut listing,
-            policy: mut first_policy,
-            parents: mut first_parents,
-        } = std::mem::take(&mut self.backup_reads);
-
-        self.require_repository()?;
-        self.connect_for_writing(CONTEXT)?;
-        self.check_unique_id(CONTEXT)?;
-
-        let requests: Vec<_> = requests
-            .iter()
-            .cloned()
-            .map(crate::backup::exclusions::with_file_rules)
-            .collect();
-        let mut applied = None;
-        let mut confirmation = routine::Confirmation::default();
         for (number, request) in requests.iter().enumerate() {
-            validate(request)?;
-            if self.settings.central {
-                policy::reserve_path(&self.session, &request.source)?;
-            }
-
-            let is_device = crate::block::is_device(&request.read_from);
-            // Requests for the same source may have different options.
-            let policy_inputs = (&request.source, &request.options, is_device);
-            if applied != Some(policy_inputs) {
-                let known = match first_policy.take() {
-                    Some((source, known)) if source == request.source => known,
-                    Some(_) | None => routine::KnownPolicy::default(),
-                };
-                confirmation = self.confirm_policy(request, is_device, known)?;
-                applied = Some(policy_inputs);
-            }
-
-            let parents = match first_parents.take() {
-                Some((source, parents)) if source == request.source => parents,
-                Some(_) | None if stale::applies(&request.tags) => {
-                    Parents::of(&request.source, &self.source_manifests(&request.source)?)
-                }
-                Some(_) | None => Parents::default(),
-            };
-
-            let mut request = request.clone();
-            request.tags.extend(confirmation.tag());
-            let (done, after) = if is_device {
-                prepare(&mut request, Survey::default(), None);
-                // kopia needs the index's memory.
-                self.direct.take();
-                self.read_back(&self.snapshot_device(&request)?, &[], listing.as_ref())?
-            } else {
-                self.snapshot_directory(request, &confirmation.files, &parents, listing.as_ref(), prepare)?
-            };
-            listing = Some(after);
-            taken(number, &done);
+            self.listed_after = None;
+            taken(number, &self.back_up(request, prepare)?);
         }
-
-        self.backup_reads.listing = listing;
         Ok(())
     }
 

@@ -17,13 +17,10 @@ use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 /// Prefix of a user's tag in a manifest's labels.
-const TAG_LABEL: &str = "tag:";
+pub(super) const TAG_LABEL: &str = "tag:";
 
 /// Tag with the size in bytes of the block volume that a snapshot must contain.
 pub(super) const TAG_DEVICE_SIZE: &str = "holdfast-device-size";
-
-/// The number of errors that a manifest describes (kopia's `MaxFailedEntriesPerDirectorySummary`).
-pub(super) const MAX_RECORDED_ERRORS: u64 = 10;
 
 /// Digits of a manifest's id.
 const ID_LENGTH: usize = 32;
@@ -121,8 +118,8 @@ struct NewData {
 }
 
 impl Manifest {
-    /// Whether the snapshot is a backup. kopia also saves some failed backups as complete. A mover deletes those, and if it
-    /// cannot, no listing shows them.
+    /// Whether the snapshot is a backup. A repository can hold failed backups that `kopia snapshot create` saved as complete
+    /// for a mover, and no listing shows those.
     pub(super) fn complete(&self) -> bool {
         let has_failed =
             self.read_errors().is_some() || self.storage_error().is_some() || self.size_mismatch().is_some();
@@ -135,7 +132,7 @@ impl Manifest {
     }
 
     /// The error of a file that kopia could read but not store. kopia counts it as unreadable, and may even ignore it.
-    pub(super) fn storage_error(&self) -> Option<&str> {
+    fn storage_error(&self) -> Option<&str> {
         let summary = self.root_entry.as_ref()?.summ.as_ref()?;
         let mut errors = summary.errors.iter().map(|entry| entry.error.as_str());
 
@@ -143,7 +140,7 @@ impl Manifest {
     }
 
     /// Describes an image that does not have the size of its block volume.
-    pub(super) fn size_mismatch(&self) -> Option<String> {
+    fn size_mismatch(&self) -> Option<String> {
         let expected: u64 = self.tag(TAG_DEVICE_SIZE)?.parse().ok()?;
         let stored = self.size_bytes().unwrap_or(0);
         (stored != expected).then(|| format!("kopia stored {stored} of the volume's {expected} bytes"))

@@ -1,4 +1,4 @@
-//! Checks storage that only kopia can reach, before connecting to it (`docs/design/engines.md#storage-backends`).
+//! Checks remote storage other than S3, before connecting to it (`docs/design/engines.md#storage-backends`).
 //!
 //! `repository connect` reports a missing WebDAV collection as an uninitialized repository, retries an unreachable GCS
 //! forever, and writes a file into an empty SFTP or WebDAV directory that makes a later repository slow to list.
@@ -8,7 +8,7 @@ use super::classify::{self, CommandPhase};
 use super::command::{Access, Call};
 use super::{Connection, NOT_EMPTY, format_blob};
 use crate::diagnosis::NO_ANSWER_ADVICE;
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, Location};
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(super) enum Probed {
 impl Connection {
     /// Looks for any blob. Fails if the storage is unreadable.
     pub(super) fn probe_contents(&self, context: &str) -> Result<Probed, EngineError> {
-        if !self.at.is_kopia_only() {
+        if !matches!(self.at, Location::Service(_)) {
             return Ok(Probed::Skipped);
         }
 

@@ -7,12 +7,10 @@ use super::source_errors::WatchedSource;
 use super::tree::Indexed;
 use super::writer::Writer;
 use super::{Connection, hex, root_dir};
-use crate::backup::changes::Changes;
-use crate::backup::databases::{self, PagedFiles};
 use crate::backup::missing::{self, TAG_MISSING};
-use crate::backup::stale::{self, Risk};
+use crate::backup::stale::Risk;
 use crate::backup::survey::{Prepare, Survey};
-use crate::backup::{read_error, request};
+use crate::backup::{Prepared, databases, read_error, request};
 use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo, SourceId};
 use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
@@ -29,8 +27,7 @@ pub(super) const CONTEXT: &str = "the backup failed";
 
 /// The result of [`Connection::survey_source`].
 struct Scan {
-    paged_files: PagedFiles,
-    changes: Changes,
+    prepared: Prepared,
     parents: ParentOptions,
 }
 
@@ -90,7 +87,7 @@ impl Connection {
                 let file = index.commit(file)?;
                 convert::info(hex(file.id), &file)
             } else {
-                let scan = self.survey_source(&mut request, parents.get(&group), prepare);
+                let scan = self.survey_source(&mut request, parents.get(&group), prepare)?;
                 self.back_up_with_index(writer, &request, &scan, &mut index)?
             };
 
@@ -130,18 +127,15 @@ impl Connection {
         request: &mut BackupRequest,
         parent: Option<&SnapshotInfo>,
         prepare: Prepare<'_>,
-    ) -> Scan {
-        let started = Timestamp::now();
-        let risk = Risk::of(parent);
-        let mut survey = Survey::with_risk(&request.read_from, &request.options, EngineKind::Restic, risk);
-        let mut changes = std::mem::take(&mut survey.changes);
-        let paged_files = std::mem::take(&mut survey.paged_files);
-
-        databases::record_absent_log(request, &paged_files);
-        prepare(request, survey, parent);
-        // rustic reads a file with a new ctime by itself, unless that is postponed.
-        changes.touched.paths.clear();
-        let is_postponed = stale::check(self, request, risk, &mut changes, started);
+    ) -> Result<Scan, EngineError> {
+        let survey = |request: &mut BackupRequest, risk: Risk<'_>| {
+            let mut survey =
+                Survey::with_risk(&request.read_from, &request.options, EngineKind::Restic, risk);
+            // rustic reads a file with a new ctime by itself, unless that is postponed.
+            survey.changes.touched.paths.clear();
+            Ok(survey)
+        };
+        let prepared = crate::backup::prepare(self, request, parent, survey, prepare)?;
 
         // Without a parent every file is read. rustic cannot do that for only some of the files.
         let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
@@ -151,18 +145,14 @@ impl Connection {
         // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
         let parents = ParentOptions::default()
             .force(parent.is_none())
-            .ignore_ctime(is_postponed)
+            .ignore_ctime(prepared.is_postponed)
             .parents(
                 parent
                     .iter()
                     .map(|parent| parent.id.to_string())
                     .collect::<Vec<_>>(),
             );
-        Scan {
-            paged_files,
-            changes,
-            parents,
-        }
+        Ok(Scan { prepared, parents })
     }
 
     /// Backs up a directory.
@@ -177,7 +167,7 @@ impl Connection {
         let mut attempt = |parents: &ParentOptions| -> Result<_, EngineError> {
             let current = &index.current()?.repository;
             let read = || writer.without_commit(|| back_up_directory(writer, request, current, parents));
-            let watched = databases::watch(request, &scan.paged_files, read)?;
+            let watched = databases::watch(request, &scan.prepared.paged_files, read)?;
             Ok(index.has_all(&watched.0)?.then_some(watched))
         };
 
@@ -197,7 +187,7 @@ impl Connection {
 
         let unsaved = convert::info(hex(file.id), &file);
         let open = || Blobs::open(self).map(|blobs| blobs.with_unsaved(&file));
-        let missing = missing::count(open, &unsaved, &request.read_from, &scan.changes, &[])?;
+        let missing = missing::count(open, &unsaved, &request.read_from, &scan.prepared.changes)?;
         if missing > 0 {
             file.tags.add(format!("{TAG_MISSING}={missing}"));
         }

@@ -238,7 +238,6 @@ impl Connection {
                 | ErrorClass::NotInitialized
                 | ErrorClass::Replaced
                 | ErrorClass::SourceUnreadable
-                | ErrorClass::SourceChanged
                 | ErrorClass::TargetUnwritable
                 | ErrorClass::Damaged
                 | ErrorClass::Killed

@@ -18,6 +18,7 @@ pub(crate) use download::{Destination, Downloader, WINDOW_CHUNKS, chunk_lists, c
 pub(crate) use local::have_chunks;
 pub(crate) use loss::Loss;
 pub use plan::{RestorePlan, is_out_of_room};
+pub(crate) use target::Handle;
 pub use target::is_denied;
 pub(crate) use walk::{MANY_DIRECTORIES, find_problem, list_directories, select_entries};
 pub(crate) use writer::DeviceWriter;

@@ -27,13 +27,13 @@ pub fn is_denied(path: &Path, access: Access) -> bool {
     accessat(CWD, path, access, AtFlags::EACCESS) == Err(rustix::io::Errno::ACCESS)
 }
 
-/// An open entry of the target, of any type.
+/// An open entry of a volume, of any type. A backup reaches its entries in the same way.
 #[derive(Debug)]
-pub(super) struct Handle(pub(super) File);
+pub(crate) struct Handle(pub(crate) File);
 
 impl Handle {
     /// Opens the target itself, whose path is trusted.
-    pub(super) fn root(to: &Path) -> io::Result<Self> {
+    pub(crate) fn root(to: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let root = Self(rustix::fs::open(to, flags, Mode::empty())?.into());
 
@@ -45,21 +45,21 @@ impl Handle {
     }
 
     /// A path that leads to this entry itself, even if it is a symlink. It is valid while the handle exists.
-    pub(super) fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
     }
 
     /// The path of an entry of this directory, for calls that do not follow a symlink in the last component.
-    pub(super) fn child(&self, name: &OsStr) -> PathBuf {
+    pub(crate) fn child(&self, name: &OsStr) -> PathBuf {
         self.path().join(name)
     }
 
-    pub(super) fn metadata(&self) -> io::Result<Metadata> {
+    pub(crate) fn metadata(&self) -> io::Result<Metadata> {
         self.0.metadata()
     }
 
     /// Opens an entry of this directory. A named pipe does not block, and a new file is private.
-    pub(super) fn open(&self, name: &OsStr, flags: OFlags) -> io::Result<Self> {
+    pub(crate) fn open(&self, name: &OsStr, flags: OFlags) -> io::Result<Self> {
         let flags = flags | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let opened = openat(&self.0, name, flags, Mode::from_raw_mode(OWNER_READ_WRITE))?;
         Ok(Self(opened.into()))

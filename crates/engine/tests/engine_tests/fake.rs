@@ -58,11 +58,6 @@ pub fn recorded(case: &str) -> Response {
     runs().into_iter().find(|run| run.case == case).unwrap()
 }
 
-/// `policy show` output for a source and its parent.
-pub fn policy(text: &str) -> Response {
-    success(&format!("{0}\n{0}\n", text.trim()))
-}
-
 pub fn success(stdout: &str) -> Response {
     Response {
         stdout: stdout.to_owned(),
@@ -81,10 +76,6 @@ impl FakeKopia {
         fake.responses("repository-connect", &[recorded("connect")]);
         fake.responses("blob-show", &[success(FORMAT_BLOB)]);
         fake.responses("repository-status", &[recorded("status")]);
-        fake.responses(
-            "policy-show",
-            &[policy(r#"{"retention":{"keepLatest":2147483647},"files":{"ignoreCacheDirs":false,"ignoreDotFiles":["."]}}"#)],
-        );
         fake.responses("policy-list", &[success("[]")]);
         fake
     }

@@ -181,7 +181,7 @@ on_both_engines!(
     selection_changes_only_selected_paths,
     invalid_selection_writes_nothing,
     default_omissions_are_reported,
-    names_are_preserved_unless_kopia_cannot_keep_them_safely,
+    names_are_preserved,
 );
 
 on_both_engines!(
@@ -365,39 +365,19 @@ fn kopia_stdin_snapshot_restores_as_one_file() {
     setup.assert_deletion_is_rejected(&id);
 }
 
-fn names_are_preserved_unless_kopia_cannot_keep_them_safely(mut setup: Setup) {
+fn names_are_preserved(mut setup: Setup) {
     let source = setup.fixture.source();
     let names = [&b"caf\xe9.txt"[..], b"caf\xe8.txt"];
     for name in names {
         setup.write(OsStr::from_bytes(name), name);
     }
     std::os::unix::fs::symlink(OsStr::from_bytes(names[0]), source.join("link")).unwrap();
-    let mut expected = tree(&source);
-    let mut options = BackupOptions::default();
-    if setup.kopia.is_some() {
-        let error = setup.back_up(options.clone()).unwrap_err();
-        assert_eq!(error.class(), ErrorClass::Failed);
-        assert!(setup.repository.list().unwrap().snapshots.is_empty());
-        assert!(
-            error.to_string().contains(".txt differs from another name"),
-            "{error}"
-        );
-        expected.remove(Path::new(OsStr::from_bytes(names[1])));
-        std::fs::remove_file(source.join(OsStr::from_bytes(names[1]))).unwrap();
-        setup.write("cafe.kopia-entry", "");
-        // kopia would still read the placeholder, which can refer to another tenant's data.
-        options.ignore = Some(vec!["*.kopia-entry".to_owned()]);
-        let error = setup.back_up(options.clone()).unwrap_err();
-        assert!(error.to_string().contains("cafe.kopia-entry"), "{error}");
-        std::fs::remove_file(source.join("cafe.kopia-entry")).unwrap();
-        // kopia would read the link's target, such as the password, as ignore rules.
-        let ignore_file = source.join(".kopiaignore");
-        std::os::unix::fs::symlink("/proc/self/environ", &ignore_file).unwrap();
-        let error = setup.back_up(options.clone()).unwrap_err();
-        assert!(error.to_string().contains("is a symlink"), "{error}");
-        std::fs::remove_file(ignore_file).unwrap();
-    }
-    let id = setup.back_up(options).unwrap().id;
+    // kopia would take these for a reference to any object in the repository, and for ignore rules.
+    setup.write("cafe.kopia-entry", "not a reference");
+    setup.write("cafe", "");
+    std::os::unix::fs::symlink("/proc/self/environ", source.join(".kopiaignore")).unwrap();
+    let expected = tree(&source);
+    let id = setup.back_up(BackupOptions::default()).unwrap().id;
     assert_eq!(tree(&setup.restore_fresh(&id)), expected);
 }
 
@@ -413,17 +393,12 @@ fn braces_in_ignore_rules_are_ordinary_characters(mut setup: Setup) {
     let id = setup.back_up(options.clone()).unwrap().id;
     assert_eq!(tree(&setup.restore_fresh(&id)), expected);
     if setup.kopia.is_some() {
-        // The scan rejects two such names only if it predicts that kopia reads them.
-        for name in [
-            &b"caf\xe8.tmp"[..],
-            b"caf\xe9.tmp",
-            b"sub/x\xe8.bak",
-            b"sub/x\xe9.bak",
-        ] {
-            setup.write(OsStr::from_bytes(name), "");
-        }
-        let error = setup.back_up(options).unwrap_err().to_string();
-        assert!(error.contains(".bak") && !error.contains(".tmp"), "{error}");
+        setup.write(OsStr::from_bytes(b"caf\xe9.bak"), "kept");
+        let mut expected = tree(&setup.fixture.source());
+        expected.remove(Path::new("x.{bak,old}"));
+        setup.write(OsStr::from_bytes(b"caf\xe9.tmp"), "ignored");
+        let id = setup.back_up(options).unwrap().id;
+        assert_eq!(tree(&setup.restore_fresh(&id)), expected);
     }
 }
 

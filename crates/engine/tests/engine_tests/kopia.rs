@@ -132,14 +132,7 @@ fn socket_fails_backup_only_if_configured() {
 #[test]
 #[ignore = "slow, needs kopia"]
 fn applies_compression_options() {
-    let binary = binary();
     let (fixture, mut repository) = create();
-    let cli = KopiaCli::at(&binary, &fixture.repository());
-    let displayed = || {
-        let displayed = cli.ok(&["policy", "show", "policy@namespace:/pvc/data", "--json"]);
-        let displayed: serde_json::Value = serde_json::from_str(&displayed).unwrap();
-        displayed["compression"].clone()
-    };
     let mut added = |uid: &str, compressor: Option<&str>, never: &[&str]| {
         // New data for each, which compresses well.
         let text = format!("{uid} is backed up. ").repeat(100_000);
@@ -153,17 +146,14 @@ fn applies_compression_options() {
     };
     assert!(added("plain", None, &[]) > 1_000_000);
     assert!(added("zstd", Some("zstd"), &[".jpg"]) < 100_000);
-    assert_eq!(
-        displayed(),
-        serde_json::json!({ "compressorName": "zstd", "neverCompress": [".jpg"] })
-    );
     assert!(added("never", Some("zstd"), &[".log"]) > 1_000_000);
     assert!(added("no more", None, &[]) > 1_000_000);
-    assert_eq!(
-        displayed(),
-        serde_json::json!({ "compressorName": "none" }),
-        "back to the default"
-    );
+    assert!(added("gzip", Some("gzip"), &[]) < 100_000);
+
+    let mut request = fixture.request("typo");
+    request.options.compressor = Some("zsdt".to_owned());
+    let error = repository.back_up(&[request], &mut |_, _| {}).unwrap_err();
+    assert!(error.to_string().contains(r#"no compressor "zsdt""#), "{error}");
 }
 
 #[test]
@@ -188,10 +178,6 @@ fn global_policy_applies_to_holdfast_sources() {
     ] {
         fs::write(source.join(name), text).unwrap();
     }
-    let displayed = || {
-        let displayed = cli.ok(&["policy", "show", "policy@namespace:/pvc/data", "--json"]);
-        serde_json::from_str::<serde_json::Value>(&displayed).unwrap()
-    };
     // Takes a snapshot and reports which of the three files it contains.
     let taken = |uid: &str, ignore: Option<&[&str]>, never: &[&str]| {
         let mut request = fixture.request(uid);
@@ -206,20 +192,30 @@ fn global_policy_applies_to_holdfast_sources() {
             .map(|name| files.lines().any(|line| line.ends_with(&format!("/{name}"))))
     };
     assert_eq!(taken("said", Some(&["*.tmp"]), &[".jpg"]), [true, false, false]);
-    assert_eq!(
-        displayed()["files"]["ignore"],
-        serde_json::json!(["*.log", "*.tmp"])
-    );
-    assert_eq!(
-        displayed()["compression"]["neverCompress"],
-        serde_json::json!([".gz", ".jpg"])
-    );
     assert_eq!(taken("nothing", Some(&[]), &[]), [true, false, true]);
     global("--remove-ignore=*.log");
     assert_eq!(taken("no more", Some(&[]), &[]), [true, true, true]);
+
+    // Rules in the source's own policy are those of earlier options.
+    cli.ok(&[
+        "policy",
+        "set",
+        "policy@namespace:/pvc/data",
+        "--add-ignore=*.tmp",
+    ]);
+    assert_eq!(taken("outdated", Some(&[]), &[]), [true, true, true]);
+
+    global("--compression=zstd");
+    let added = |name: &str| {
+        let repository = kopia().connect(&fixture.repository(), &password()).unwrap();
+        let before = repository.stored_bytes().unwrap();
+        fs::write(source.join(name), name.repeat(500_000)).unwrap();
+        taken(name, None, &[".jpg"]);
+        repository.stored_bytes().unwrap() - before
+    };
     assert_eq!(
-        displayed()["compression"]["neverCompress"],
-        serde_json::json!([".gz"])
+        ["a.gz", "a.jpg", "a.txt"].map(|name| added(name) > 1_000_000),
+        [true, true, false]
     );
 }
 

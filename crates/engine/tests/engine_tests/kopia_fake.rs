@@ -2,8 +2,7 @@
 //! responses.
 
 use crate::conformance::InDirectory;
-use crate::fake::{FakeKopia, policy, recorded, success};
-use crate::repository_ext::RepositoryExt as _;
+use crate::fake::{FakeKopia, recorded, success};
 use holdfast_engine::kopia::{Cache, FORMAT, Kopia};
 use holdfast_engine::{Effort, ErrorClass, Password, PinChange, SourceId};
 use holdfast_protocol::ids::SnapshotId;
@@ -175,22 +174,24 @@ fn failed_delete_is_an_error() {
 #[test]
 fn no_backup_while_kopia_retention_is_active() {
     let fake = FakeKopia::new();
-    let fresh = recorded("show global policy (a fresh repository)");
-    fake.responses("policy-show", &[policy(&fresh.stdout), fresh]);
+    let target = json!({ "userName": "wiki", "host": "apps", "path": "/data" });
+    let expiring = json!([{ "target": target, "retention": { "keepLatest": 10 } }]);
+    fake.responses("policy-list", &[success(&expiring.to_string())]);
+    fake.responses("snapshot-list", &[recorded("list")]);
     fake.responses(
         "policy-set",
         &[recorded("set policy: kopia must never expire by itself")],
     );
     let error = fake.back_up().unwrap_err();
-    assert!(error.to_string().contains("could delete older ones"), "{error}");
-    assert!(fake.called("snapshot create").is_empty());
+    assert!(error.to_string().contains("could delete it"), "{error}");
+    assert!(fake.called("server start").is_empty());
     let set = fake.called("policy set");
     assert_eq!(set.len(), 1);
     assert!(set[0].starts_with("writing.config policy set wiki@apps:/data --keep-latest=2147483647"));
 }
 
 #[test]
-fn unchanged_backup_shares_processes_between_its_checks() {
+fn listing_of_a_replaced_repository_is_an_error() {
     let fake = FakeKopia::new();
     let write_id = |id: &str| {
         std::fs::write(
@@ -200,119 +201,40 @@ fn unchanged_backup_shares_processes_between_its_checks() {
         .unwrap();
     };
     write_id("AAr/");
-    // Gives every recorded snapshot the same root.
-    let [created, listed] = ["snapshot 2", "list"].map(|case| {
-        success(
-            &recorded(case)
-                .stdout
-                .replace("\"obj\":", "\"obj\":\"k0\",\"recorded\":"),
-        )
-    });
-    fake.responses("snapshot-create", &[created]);
-    fake.responses("snapshot-list", &[listed]);
-    let mut repository = fake.connect().unwrap();
-    let request = fake.request();
+    fake.responses("snapshot-list", &[recorded("list")]);
+    let repository = fake.connect().unwrap();
     assert_eq!(repository.unique_id(), "000aff");
-    repository.list_before_backup(&request.source, None).unwrap();
-    let mut added = None;
-    repository
-        .back_up(&[request], &mut |_, info| added = info.sizes.unwrap().bytes_new)
-        .unwrap();
-    assert_eq!(added, Some(0));
-    assert_eq!(
-        repository
-            .list_after_backup(&fake.request().source)
-            .unwrap()
-            .snapshots
-            .len(),
-        5
-    );
-    assert_eq!(fake.calls().len(), 6, "{:#?}", fake.calls());
-    for call in fake.called("snapshot list") {
-        assert!(call.ends_with(" wiki@apps:/data"), "{call}");
-    }
+    assert_eq!(repository.list().unwrap().snapshots.len(), 5);
+
     write_id("AAAA");
+
     assert_eq!(repository.list().unwrap_err().class(), ErrorClass::Replaced);
 }
 
+/// Repositories can hold such snapshots, which `kopia snapshot create` saved for a mover that could not delete them.
 #[test]
-fn exit_code_0_is_not_proof_of_backup() {
-    for (created, listed) in [
-        (success(""), recorded("list")),
-        (success("{}"), recorded("list")),
-        (recorded("first snapshot"), success("[]")),
-        (recorded("first snapshot"), recorded("list after")),
-    ] {
-        let fake = FakeKopia::new();
-        fake.responses("snapshot-create", &[created]);
-        fake.responses("snapshot-list", &[listed]);
-        assert_eq!(fake.back_up().unwrap_err().class(), ErrorClass::Failed);
-    }
-}
-
-#[test]
-fn partial_snapshot_saved_as_complete_is_deleted() {
-    let fake = FakeKopia::new();
-    let mut partly = recorded("first snapshot");
-    partly.exit = 1;
-    partly.stdout = partly.stdout.replace("\"numFailed\":0", "\"numFailed\":1");
-    fake.responses("snapshot-create", &[partly]);
-    fake.responses("snapshot-list", &[recorded("list")]);
-    fake.responses("snapshot-delete", &[success("")]);
-    assert_eq!(fake.back_up().unwrap_err().class(), ErrorClass::SourceUnreadable);
-    let deletions = fake.called("snapshot delete");
-    assert_eq!(
-        deletions,
-        [format!("writing.config snapshot delete --delete {FIRST}")]
-    );
-}
-
-#[test]
-fn partial_snapshot_that_cannot_be_deleted_keeps_its_cause_and_is_not_listed() {
+fn partial_snapshot_that_was_saved_as_complete_is_not_listed() {
     let unreadable = "unable to open file: open /data/unable to write content: permission denied";
     let not_stored = "unable to write content chunk 0 of FILE:a: despite 10 retries: Bucket quota exceeded";
 
-    for (counter, error, device_size, class) in [
-        ("numFailed", unreadable, "7", ErrorClass::SourceUnreadable),
-        ("numFailed", not_stored, "7", ErrorClass::RepositoryFull),
-        ("numIgnoredErrors", not_stored, "7", ErrorClass::RepositoryFull),
-        ("files", "", "8", ErrorClass::Failed),
+    for (counter, error, device_size, listed) in [
+        ("numFailed", unreadable, "7", 0),
+        ("numFailed", not_stored, "7", 0),
+        ("numIgnoredErrors", not_stored, "7", 0),
+        ("files", "", "8", 0),
+        ("numIgnoredErrors", unreadable, "7", 1),
     ] {
         let mut manifest: Value = serde_json::from_str(&recorded("first snapshot").stdout).unwrap();
         manifest["tags"] = json!({ "tag:holdfast-snapshot": "uid", "tag:holdfast-device-size": device_size });
         manifest["rootEntry"]["summ"] =
             json!({ "size": 7, counter: 1, "errors": [{ "path": "a", "error": error }] });
         let fake = FakeKopia::new();
-        fake.responses("snapshot-create", &[success(&manifest.to_string())]);
-        fake.responses(
-            "snapshot-delete",
-            &[recorded("connect to a path that does not exist")],
-        );
         fake.responses("snapshot-list", &[success(&format!("[{manifest}]"))]);
         fake.responses("content-list", &[success("m0123\n")]);
 
-        assert_eq!(fake.back_up().unwrap_err().class(), class, "{manifest}");
-        assert!(
-            fake.connect().unwrap().list().unwrap().snapshots.is_empty(),
-            "{manifest}"
-        );
-    }
-}
+        let listing = fake.connect().unwrap().list().unwrap();
 
-#[test]
-fn ignored_storage_error_that_the_manifest_omits_fails_the_backup() {
-    let unreadable = "unable to open file: open /data/unable to write content: permission denied";
-    let not_stored = "unable to write content chunk 0 of FILE:a: despite 10 retries: connection refused";
-
-    for (cause, class) in [(unreadable, None), (not_stored, Some(ErrorClass::Unreachable))] {
-        let mut created = recorded("first snapshot");
-        created.stderr = format!("\n ! Ignored error when processing \"d/a\": {cause}\n");
-        let fake = FakeKopia::new();
-        fake.responses("snapshot-create", &[created]);
-        fake.responses("snapshot-list", &[recorded("list")]);
-        fake.responses("snapshot-delete", &[success("")]);
-
-        assert_eq!(fake.back_up().err().map(|error| error.class()), class, "{cause}");
+        assert_eq!(listing.snapshots.len(), listed, "{manifest}");
     }
 }
 

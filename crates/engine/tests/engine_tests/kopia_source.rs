@@ -111,10 +111,16 @@ fn every_format_is_restored_and_only_unusual_ones_need_kopia() {
             setup.write(&format!("{number:0250}"), number % 2);
         }
         let snapshot = setup.back_up("one");
+        let for_backup = setup.calls("server start");
+        assert_eq!(for_backup > 0, servers > 0, "{format} {compression}");
 
         setup.assert_restores(setup.plan(&snapshot, &RestoreOptions::default()));
 
-        assert_eq!(setup.calls("server start"), servers, "{format} {compression}");
+        assert_eq!(
+            setup.calls("server start") - for_backup,
+            servers,
+            "{format} {compression}"
+        );
         assert_eq!(setup.calls("logging show"), 0, "{format} {compression}");
     }
 }

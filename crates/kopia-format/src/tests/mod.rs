@@ -95,6 +95,14 @@ impl<F: Fn(&str, &mut Vec<u8>) + Send + Sync> Storage for Tampered<F> {
         self.0(name, &mut bytes);
         Ok(bytes)
     }
+
+    fn write(&self, name: &str, _: bytes::Bytes, _: Option<&crate::ObjectLock>) -> Result<(), Error> {
+        panic!("a reader has written {name}")
+    }
+
+    fn delete(&self, name: &str) -> Result<(), Error> {
+        panic!("a reader has deleted {name}")
+    }
 }
 
 #[test]

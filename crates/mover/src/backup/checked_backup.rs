@@ -78,9 +78,7 @@ pub(crate) fn find(
     request: &BackupRequest,
 ) -> Result<Option<SnapshotInfo>, EngineError> {
     let listing = repository.list_source(&request.source)?;
-    let last = saved_for(request, &listing).pop();
-    last.map(|saved| repository.finish_interrupted(request, saved))
-        .transpose()
+    Ok(saved_for(request, &listing).pop().cloned())
 }
 
 /// The snapshots that attempts of the request have saved, oldest first.
@@ -106,13 +104,7 @@ pub(crate) fn resume(
     prepare: Prepare<'_>,
 ) -> Result<SnapshotInfo, EngineError> {
     let saved = saved_for(request, before);
-    let mut complete = None;
-    for earlier in &saved {
-        let finished = repository.finish_interrupted(request, earlier)?;
-        if !repository.may_be_partial(earlier, before) {
-            complete.get_or_insert(finished);
-        }
-    }
+    let complete = saved.iter().find(|earlier| !repository.may_be_partial(earlier));
 
     let snapshot = match complete {
         Some(earlier) => {
@@ -120,7 +112,7 @@ pub(crate) fn resume(
                 "checking the backup {} of an earlier attempt",
                 earlier.id
             ));
-            Some(earlier)
+            Some((*earlier).clone())
         }
         None if saved.is_empty() => None,
         None => {

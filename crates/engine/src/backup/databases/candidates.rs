@@ -4,6 +4,7 @@ use super::locks::SHM_SUFFIX;
 use crate::database_logs::{JOURNAL_SUFFIX, WAL_SUFFIX, is_wal, with_suffix};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -28,13 +29,22 @@ pub(super) struct Candidate<'a> {
     pub(super) includes_wal: bool,
 }
 
+/// Whether a file consists of whole pages, or has the name of a write-ahead log or a manifest.
+pub(crate) fn may_be_watched(name: &OsStr, size: u64) -> bool {
+    size.is_multiple_of(MIN_PAGE) || is_log_or_manifest(name)
+}
+
+fn is_log_or_manifest(name: &OsStr) -> bool {
+    let bytes = name.as_encoded_bytes();
+    is_wal(name) || bytes.starts_with(b"MANIFEST-") || bytes.ends_with(b".manifest")
+}
+
 impl PagedFiles {
     /// Adds a regular file that the backup includes, if it has a matching size or name.
     pub(crate) fn add(&mut self, path: &Path, file: &Metadata) {
-        let has_pages = file.len() > 0 && file.len().is_multiple_of(MIN_PAGE);
-        let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-        let is_manifest = name.starts_with(b"MANIFEST-") || name.ends_with(b".manifest");
-        if (has_pages || is_wal(path.as_os_str()) || is_manifest)
+        let name = path.file_name().unwrap_or_default();
+        if may_be_watched(name, file.len())
+            && (file.len() > 0 || is_log_or_manifest(name))
             && let Ok(modified) = file.modified()
         {
             self.0.insert((modified, path.to_owned()));

@@ -11,16 +11,15 @@
 mod candidates;
 mod locks;
 
-pub(crate) use candidates::PagedFiles;
+pub(crate) use candidates::{PagedFiles, may_be_watched};
 pub(crate) use locks::has_connection;
 
 use super::sample::{PAGE, checksum, open};
-use super::survey::{Survey, display};
+use super::survey::display;
 use crate::database_logs::{SQLITE_HEADER, Start, WAL_SUFFIX, is_wal, with_suffix};
-use crate::{BackupRequest, EngineError, SnapshotInfo};
+use crate::{BackupRequest, EngineError};
 use candidates::Candidate;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
-use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
 use rayon::prelude::*;
 use std::collections::BTreeMap;
@@ -96,22 +95,6 @@ fn add_checksums(watched: &mut [WatchedFile<'_>]) {
     }
 }
 
-/// Names a database that may have changed during the backup `snapshot`, for an attempt that could not finish its
-/// [`watch`]. Every database that was written since then is in doubt.
-pub(crate) fn changed_since(
-    request: &BackupRequest,
-    snapshot: &SnapshotInfo,
-    engine: EngineKind,
-) -> Option<String> {
-    if recorded(&snapshot.tags).is_some() {
-        return None;
-    }
-
-    let start = file_copy_start(&snapshot.tags).or(is_live(&snapshot.tags).then_some(snapshot.start))?;
-    let survey = Survey::of(&request.read_from, &request.options, engine);
-    written_since(request, &survey.paged_files, start)
-}
-
 /// The earliest time at which a driver began to copy the live files one by one, if the backup reads such a copy.
 fn file_copy_start(tags: &BTreeMap<String, String>) -> Option<Timestamp> {
     let tag = BackupMetadata::from_tags(tags).filter(|tag| tag.file_by_file)?;
@@ -156,7 +139,7 @@ pub(crate) fn record(tags: &mut BTreeMap<String, String>, name: &str) {
     }
 }
 
-fn is_live(tags: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_live(tags: &BTreeMap<String, String>) -> bool {
     BackupMetadata::from_tags(tags).is_some_and(|tag| tag.read == Some(VolumeRead::Live))
 }
 

@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used)]
+use super::config::copy_config;
 use super::*;
+use std::fs;
+use std::time::Instant;
 
 /// A session that runs a shell script instead of kopia.
 fn fake_session(script: &str) -> (TempDir, Session) {
@@ -86,10 +89,6 @@ fn hung_command_is_killed() {
     let started = Instant::now();
     let error = session.run(&slow).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Unreachable);
-    let flag = AtomicBool::new(true);
-    let mut cancelled = Call::new("it failed", Access::ReadOnly, ["x"]);
-    cancelled.cancel = Some(&flag);
-    assert!(session.run(&cancelled).is_err());
     assert!(started.elapsed() < Duration::from_secs(30));
 }
 
@@ -154,11 +153,22 @@ fn killed_command_reports_the_signal() {
 }
 
 #[test]
-fn refused_upload_ends_the_command() {
-    let line = "async write error: unable to complete PutBlob(p1) despite 10 retries: Bucket quota exceeded";
-    let (_dir, session) = fake_session(&format!("echo '{line}' >&2; exec sleep 300"));
+fn server_that_ends_reports_why() {
+    let line = "unable to complete PutBlob(p1) despite 10 retries: Bucket quota exceeded for $KOPIA_PASSWORD";
+    for ready in ["", "echo SERVER ADDRESS: >&2;"] {
+        for (end, class, why) in [
+            ("exit 1", ErrorClass::RepositoryFull, "exceeded for (secret)"),
+            ("kill -9 $$", ErrorClass::Killed, "killed by signal 9"),
+        ] {
+            let (_dir, session) = fake_session(&format!("{ready} echo \"{line}\" >&2; {end}"));
 
-    let error = session.run(&call(&[])).unwrap_err();
+            let error = match session.start_server(call(&[]), &[]) {
+                Ok(server) => server.explain_end().unwrap(),
+                Err(error) => error,
+            };
 
-    assert_eq!(error.class(), ErrorClass::RepositoryFull, "{error}");
+            assert_eq!(error.class(), class, "{error}");
+            assert!(error.why().contains(why), "{error}");
+        }
+    }
 }

@@ -1,25 +1,24 @@
 //! Stores what kopia omits in a second snapshot, which the backup names (`docs/design/engines.md#metadata`): extended
-//! attributes, ACLs, hard links, special files, and names that are not UTF-8.
+//! attributes, ACLs, hard links, special files, and [`names`] that it cannot keep.
 //!
 //! This second snapshot has one file: the records of each directory, encoded with postcard and compressed with zstd.
 //! It has a reserved tag, which no tenant can set, so that it is not listed as a backup. The file's size is counted as
 //! part of its backup's. A check of the backup's data reads the file, and a verification also checks that the second
 //! snapshot exists.
 
-mod amend;
+pub(super) mod names;
 mod records;
 
-use super::command::{Access, Call};
-use super::output::{self, Manifest, Manifests};
-use super::{Connection, backup};
+use super::Connection;
+use super::output::Manifests;
 use crate::files::{Entry, FileKind, Reader};
-use crate::{BackupRequest, Damage, EngineError, ErrorClass, SnapshotInfo, SourceId, TAG_METADATA};
+use crate::{Damage, EngineError, ErrorClass, SnapshotInfo, SourceId, TAG_METADATA};
+use holdfast_kopia_format::ObjectId;
 use holdfast_protocol::ids::SnapshotId;
-pub(super) use records::{Directory, Record, Records, passes_on_acl, stored_name};
+pub(super) use records::{Directory, Record, Records, passes_on_acl};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
-use std::io::{self, Read as _};
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read as _;
 
 const CONTEXT: &str = "cannot store the volume's attributes, ACLs and hard links";
 
@@ -116,10 +115,6 @@ impl Manifests {
         marked.filter_map(|info| Some((info, info.root.as_ref()?)))
     }
 
-    fn has_metadata(&self, stored: &Stored) -> bool {
-        self.metadata().any(|(_, object)| *object == stored.object)
-    }
-
     /// The metadata snapshots that no backup needs once the `deleted` ones are gone, each with its object ID. No others may
     /// be deleted. An unreadable backup or tag may need any.
     pub(super) fn unneeded_metadata(&self, deleted: &BTreeSet<&SnapshotId>) -> Vec<(&SnapshotInfo, &String)> {
@@ -130,116 +125,58 @@ impl Manifests {
         }
 
         let needed = named_by(kept);
-        let found = self.metadata().filter(|(_, object)| !needed.contains(*object));
-        found.collect()
+        // Each backup commits a snapshot of its own, which no deletion that began earlier can have listed. One is enough.
+        let mut all: Vec<_> = self.metadata().collect();
+        all.sort_by_key(|(info, _)| (info.start, &info.id));
+        let newest: BTreeMap<_, _> = all.iter().map(|(info, object)| (*object, &info.id)).collect();
+        all.retain(|(info, object)| !needed.contains(*object) || *newest[object] != info.id);
+        all
     }
 
     /// The metadata snapshots that only the `deleted` backups need.
     pub(super) fn metadata_only_of(&self, deleted: &BTreeSet<&SnapshotId>) -> Vec<SnapshotId> {
         let all = self.listing.snapshots.iter();
-        let named = named_by(all.filter(|backup| deleted.contains(&backup.id)));
+        let gone = all.filter(|backup| deleted.contains(&backup.id));
+        let named = named_by(gone.clone());
+        // A later one may belong to a backup that is being committed. Maintenance deletes it if not.
+        let latest = gone.filter_map(|backup| backup.end).max();
 
         let unneeded = self.unneeded_metadata(deleted).into_iter();
         unneeded
-            .filter(|(_, object)| named.contains(*object))
+            .filter(|(info, object)| named.contains(*object) && Some(info.start) <= latest)
             .map(|(info, _)| info.id.clone())
             .collect()
     }
 }
 
+/// Passes the file with the `records` to `write`, unless there are none. Returns the value of [`TAG_METADATA`].
+pub(super) fn store(
+    records: &Records,
+    write: impl FnOnce(&[u8]) -> Result<ObjectId, EngineError>,
+) -> Result<String, EngineError> {
+    if records.0.is_empty() {
+        return Ok(NONE.to_owned());
+    }
+
+    let failed = |why: &dyn std::fmt::Display| {
+        EngineError::new(ErrorClass::Failed, CONTEXT, why, "Use a Restic repository")
+    };
+    let encoded = postcard::to_allocvec(records)
+        .ok()
+        .filter(|all| all.len() as u64 <= MAX_BYTES);
+    let encoded = encoded.ok_or_else(|| failed(&"they exceed 2 GiB"))?;
+    let file = zstd::encode_all(&encoded[..], 0).map_err(|cause| failed(&cause))?;
+
+    let stored = Stored {
+        object: write(&file)?.to_string(),
+        bytes: file.len() as u64,
+        digest: crate::fingerprint(&[encoded]),
+        changes_listings: !records.of_listings().0.is_empty(),
+    };
+    Ok(serde_json::json!(stored).to_string())
+}
+
 impl Connection {
-    /// Stores the `records` unless the `parent` has the same ones, and returns the value of [`TAG_METADATA`].
-    pub(super) fn store_metadata(
-        &self,
-        request: &BackupRequest,
-        records: &Records,
-        parent: Option<&SnapshotInfo>,
-    ) -> Result<String, EngineError> {
-        if records.0.is_empty() {
-            return Ok(NONE.to_owned());
-        }
-        let failed =
-            |why: &dyn std::fmt::Display, advice| EngineError::new(ErrorClass::Failed, CONTEXT, why, advice);
-        let encoded = postcard::to_allocvec(records)
-            .ok()
-            .filter(|all| all.len() as u64 <= MAX_BYTES);
-        let encoded = encoded.ok_or_else(|| failed(&"they exceed 2 GiB", "Use a Restic repository"))?;
-        let digest = crate::fingerprint(std::slice::from_ref(&encoded));
-
-        // Only this cluster's lock keeps the parent from being deleted meanwhile. A repair has to upload everything.
-        let parent = parent.filter(|parent| parent.cluster.as_ref() == Some(&request.cluster));
-        if let Some(stored) = parent.and_then(Stored::of)
-            && stored.digest == digest
-            && request.options.force_hash_percent != Some(100)
-            && self.is_stored(&request.source, &stored)?
-        {
-            return Ok(serde_json::json!(stored).to_string());
-        }
-
-        let (_directory, file) = write_file(&encoded, &request.cluster)
-            .map_err(|cause| failed(&cause, "Give the Job more ephemeral storage"))?;
-        let mut arguments = backup::base_arguments(&file, &source_of(&request.source));
-        let owner = format!("{TAG_OWNER}:{}", request.source.digest());
-        arguments.extend([format!("--tags={owner}").into(), format!("--pin={owner}").into()]);
-
-        let result = self
-            .session
-            .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments).throttled());
-        let result = result.map_err(|error| self.session.explain_write(CONTEXT, error))?;
-        let created: Manifest = output::parse(CONTEXT, &result.stdout)?;
-        let stored = Stored {
-            bytes: created.size_bytes().unwrap_or(0),
-            object: created.info().root.unwrap_or_default(),
-            digest,
-            changes_listings: !records.of_listings().0.is_empty(),
-        };
-        if !self.is_stored(&request.source, &stored)? {
-            return Err(failed(
-                &"kopia reported success, but the repository does not list them",
-                "The backup is retried",
-            ));
-        }
-        Ok(serde_json::json!(stored).to_string())
-    }
-
-    fn is_stored(&self, source: &SourceId, stored: &Stored) -> Result<bool, EngineError> {
-        let source = source_of(source);
-        Ok(self
-            .snapshots_without_kopia(&source)
-            .is_some_and(|found| found.has_metadata(stored))
-            || self
-                .list_manifests(CONTEXT, &[&source.to_string()])?
-                .has_metadata(stored))
-    }
-
-    /// Stores other metadata for the backup `created`, if kopia has read other entries than the scan `before` it. Returns
-    /// the pin that names that metadata.
-    pub(super) fn amend_metadata(
-        &self,
-        request: &BackupRequest,
-        created: &SnapshotInfo,
-        parent: Option<&SnapshotInfo>,
-        before: &Records,
-        scan: impl FnOnce() -> Option<Records>,
-    ) -> Result<Option<String>, EngineError> {
-        let is_like = |parent: &SnapshotInfo| parent.root == created.root && is_shared(parent, created);
-        if before.0.is_empty() || parent.is_some_and(is_like) {
-            return Ok(None);
-        }
-        let Some(after) = scan().filter(|after| after != before) else {
-            return Ok(None);
-        };
-
-        let amended = amend::amend(&self.open_reader()?, created, &request.read_from, before, &after)?;
-        if amended == *before {
-            return Ok(None);
-        }
-        Ok(Some(format!(
-            "{TAG_METADATA}:{}",
-            self.store_metadata(request, &amended, None)?
-        )))
-    }
-
     /// The `snapshots` whose metadata snapshot was deleted. Their data stays readable only until maintenance frees it.
     pub(super) fn find_deleted_metadata(
         &self,
@@ -260,18 +197,4 @@ impl Connection {
         });
         Ok(damage.collect())
     }
-}
-
-/// Writes the compressed records to a temporary file, whose name tells maintenance which `cluster` wrote it.
-fn write_file(encoded: &[u8], cluster: &str) -> io::Result<(tempfile::TempDir, std::path::PathBuf)> {
-    let directory = tempfile::tempdir()?;
-    let name = holdfast_protocol::source_dir(cluster);
-    let file = directory
-        .path()
-        .join(Path::new(&name).file_name().unwrap_or_default());
-
-    // The time makes the file unique. A kopia policy can have kopia skip a snapshot that equals the previous one.
-    let time = jiff::Timestamp::now().to_string();
-    std::fs::write(&file, zstd::encode_all(encoded.chain(time.as_bytes()), 0)?)?;
-    Ok((directory, file))
 }

@@ -1,12 +1,13 @@
 //! Records what kopia does not store about the entries of a volume, and adds it to the listings of a backup.
 
+use super::names;
 use crate::attributes;
 use crate::files::{Entry, ExtendedAttribute, FileInfo, FileKind, OWNER_ALL, OwnerAndMode, SpecialFile};
 use crate::restore::find_problem;
 use jiff::Timestamp;
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -16,20 +17,20 @@ use std::path::Path;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(in crate::kopia) struct Record {
     /// The device number minus that of the volume's root, which changes with each mount, and the inode number.
-    pub(super) inode: (u64, u64),
+    inode: (u64, u64),
     /// In nanoseconds since 1970. A filesystem reuses inode numbers.
-    pub(super) created: Option<i128>,
+    created: Option<i128>,
     /// The size of a regular file or 0, and the modification time. `None` describes no entry.
-    pub(super) size_and_time: Option<(u64, i128)>,
-    pub(super) is_linked: bool,
-    pub(super) attributes: Vec<ExtendedAttribute>,
+    size_and_time: Option<(u64, i128)>,
+    is_linked: bool,
+    attributes: Vec<ExtendedAttribute>,
     /// A pipe or a device, which kopia omits.
-    pub(super) special: Option<(SpecialFile, OwnerAndMode)>,
+    special: Option<(SpecialFile, OwnerAndMode)>,
 }
 
 impl Record {
-    /// Reads the record of the entry `found` at `path`, in a volume whose root is on `device`.
-    pub(in crate::kopia) fn read(path: &Path, found: &Metadata, device: u64) -> Self {
+    /// The record of the entry `found`, in a volume whose root is on `device`.
+    pub(in crate::kopia) fn new(found: &Metadata, device: u64, attributes: Vec<ExtendedAttribute>) -> Self {
         let kind = FileType::from_raw_mode(found.mode());
         let is_special = [FileType::Fifo, FileType::BlockDevice, FileType::CharacterDevice].contains(&kind);
         let special = SpecialFile {
@@ -47,9 +48,15 @@ impl Record {
             created: created.map(Timestamp::as_nanosecond),
             size_and_time: Some((if found.is_file() { found.len() } else { 0 }, modified)),
             is_linked: found.is_file() && found.nlink() > 1,
-            attributes: attributes::read_own(path),
+            attributes,
             special: is_special.then(|| (special, OwnerAndMode::of(found))),
         }
+    }
+
+    /// The record of a regular file that ended after `size` bytes when it was read.
+    pub(in crate::kopia) fn with_size(mut self, size: u64) -> Self {
+        self.size_and_time = self.size_and_time.map(|(_, time)| (size, time));
+        self
     }
 
     /// Whether the entry needs a record. A socket needs none, because its server creates it again.
@@ -57,12 +64,12 @@ impl Record {
         self.is_linked || !self.attributes.is_empty() || self.changes_listing(name)
     }
 
-    pub(super) fn changes_listing(&self, name: &OsStr) -> bool {
-        self.special.is_some() || name.to_str().is_none()
+    fn changes_listing(&self, name: &OsStr) -> bool {
+        self.special.is_some() || names::may_differ(name)
     }
 
     /// Whether kopia's `entry` has this size and time. kopia keeps only 64 bits of a time.
-    pub(super) fn describes(&self, entry: &Entry) -> bool {
+    fn describes(&self, entry: &Entry) -> bool {
         let stored = |(size, time): (u64, i128)| (size, time as i64);
         self.special.is_none() && self.size_and_time.map(stored) == Some(stored(size_and_time(entry)))
     }
@@ -104,17 +111,9 @@ fn restrict_to_owner(entry: &mut Entry) {
     entry.info.access.mode &= OWNER_ALL;
 }
 
-pub(super) fn size_and_time(entry: &Entry) -> (u64, i128) {
+fn size_and_time(entry: &Entry) -> (u64, i128) {
     let size = if entry.is_file() { entry.size } else { 0 };
     (size, entry.info.modified.unwrap_or_default().as_nanosecond())
-}
-
-/// The name that kopia stores. Go's JSON encoder replaces each byte that is not UTF-8.
-pub(in crate::kopia) fn stored_name(name: &OsStr) -> String {
-    let parts = name.as_encoded_bytes().utf8_chunks();
-    parts
-        .map(|part| part.valid().to_owned() + &"\u{fffd}".repeat(part.invalid().len()))
-        .collect()
 }
 
 /// The records of one directory's entries, by name. The volume's root, and a directory that [`passes_on_acl`], also has
@@ -122,7 +121,7 @@ pub(in crate::kopia) fn stored_name(name: &OsStr) -> String {
 pub(in crate::kopia) type Directory = BTreeMap<OsString, Record>;
 
 /// Whether new entries of the directory inherit an ACL. Every entry then has a record, so that one without a record is
-/// known to be newer than the scan.
+/// known to have an ACL that was not read.
 pub(in crate::kopia) fn passes_on_acl(records: &Directory) -> bool {
     let mut own = records
         .get(OsStr::new(""))
@@ -149,10 +148,6 @@ impl Records {
         {
             self.0.insert(directory.into(), encoded);
         }
-    }
-
-    pub(in crate::kopia) fn merge(&mut self, other: Self) {
-        self.0.extend(other.0);
     }
 
     /// Only the records that add an entry to a listing, or rename one.
@@ -185,9 +180,17 @@ impl Records {
     pub(in crate::kopia) fn complete(&self, directory: &Path, entries: &mut Vec<Entry>) {
         let records = self.get(directory);
         let passes_on_acl = passes_on_acl(&records);
+        let stored = entries.iter().map(|entry| &entry.name);
+        let substitutes: HashSet<_> = stored.filter(|name| names::may_differ(name)).collect();
+        let stored_name = |name: &OsStr, record: &Record| {
+            let substitute = names::may_differ(name).then(|| names::substitute(name).into());
+            // A special file has no entry, and must not claim that of a name with the same lossy form.
+            let substitute = substitute.filter(|name| record.special.is_some() || substitutes.contains(name));
+            substitute.unwrap_or_else(|| names::lossy(name).into())
+        };
         let mut records: HashMap<OsString, _> = records
             .into_iter()
-            .map(|(name, record)| (stored_name(&name).into(), (name, record)))
+            .map(|(name, record)| (stored_name(&name, &record), (name, record)))
             .collect();
 
         for entry in entries.iter_mut() {

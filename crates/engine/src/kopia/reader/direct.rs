@@ -1,6 +1,6 @@
 //! Opens a repository for reading without kopia, if its storage and its format allow that.
 
-use super::storage::{self, DownloadLimit};
+use super::storage::{self, RateLimit};
 use super::through_kopia::Shared;
 use crate::files::CONTEXT;
 use crate::kopia::Connection;
@@ -41,7 +41,7 @@ pub(in crate::kopia) struct Direct {
     pub(super) repository: Option<Repository>,
     /// Compares and verifies chunks on any storage. `None` for an unusual format.
     pub(super) keys: Option<Keys>,
-    pub(super) limit: Arc<DownloadLimit>,
+    pub(super) limit: Arc<RateLimit>,
     /// Supplies the other data, for as long as a reader exists.
     pub(super) through_kopia: Mutex<Weak<Shared>>,
 }
@@ -49,7 +49,7 @@ pub(in crate::kopia) struct Direct {
 impl Direct {
     /// Fails during an outage, which must not leave the whole restore to kopia.
     fn open(connection: &Connection) -> Result<Self, EngineError> {
-        let limit = Arc::new(DownloadLimit::new(connection.session.throttle.download));
+        let limit = Arc::new(RateLimit::new(connection.session.throttle.download));
         let keys = connection.keys();
         let cache = &connection.session.cache;
         let load = || match storage::open(connection, &limit)? {
@@ -98,7 +98,7 @@ impl Connection {
 
     /// The metadata packs in the storage. `None` after any error, and if only kopia can read the storage.
     pub(in crate::kopia) fn list_metadata_packs(&self) -> Option<Vec<Blob>> {
-        let no_limit = Arc::new(DownloadLimit::new(None));
+        let no_limit = Arc::new(RateLimit::new(None));
         let storage = storage::open(self, &no_limit).ok()??;
 
         let listed = storage.list(&METADATA_PACK.to_string());
@@ -134,6 +134,14 @@ impl Connection {
             return None;
         }
         self.direct().ok()?.repository.as_ref()
+    }
+
+    /// Holdfast's own reader with the index as it was last loaded. `None` if only kopia can read the repository.
+    pub(in crate::kopia) fn open_directly(&self) -> Result<Option<&Repository>, EngineError> {
+        if self.at.is_kopia_only() {
+            return Ok(None);
+        }
+        Ok(crate::outage::retry(|| self.direct())?.repository.as_ref())
     }
 
     /// The manifests of the snapshots `ids`, as of the loaded index. Only kopia can tell that an omitted one does not exist.

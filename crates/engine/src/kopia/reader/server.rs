@@ -8,60 +8,25 @@ use crate::kopia::command::{Access, Background, Call, Session};
 use crate::{EngineError, backend};
 use holdfast_kopia_format::{MAX_CHUNK_BYTES, ObjectId};
 use reqwest::{Client, StatusCode};
-use std::fs::Permissions;
-use std::io::{self, PipeWriter};
-use std::os::unix::fs::PermissionsExt as _;
+use std::io;
 use std::path::Path;
-use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-const SOCKET: &str = "socket";
-/// kopia prints this once it listens.
-const READY: &str = "SERVER ADDRESS:";
-
 /// On a read-only connection, a server runs neither backups nor maintenance.
-const START: [&str; 8] = [
-    "server",
-    "start",
-    "--insecure",
-    "--without-password",
-    "--no-grpc",
-    "--no-control-api",
-    "--no-persistent-logs",
-    "--shutdown-on-stdin",
-];
+const FLAGS: [&str; 3] = ["--insecure", "--without-password", "--no-grpc"];
 
 /// Ends when it is dropped.
 pub(super) struct Server {
     pub(super) process: Background,
     client: SocketClient,
-    /// Only the Job's user can reach the socket in it.
-    _directory: TempDir,
-    /// Ends the server even if this process is killed.
-    _stdin: PipeWriter,
 }
 
 impl Server {
     pub(super) fn start(session: &Session) -> Result<Self, EngineError> {
-        let unavailable = |cause: io::Error| failed(&format!("cannot start kopia ({cause})"));
-        let (input, stdin) = io::pipe().map_err(unavailable)?;
-        let directory = tempfile::Builder::new()
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir()
-            .map_err(unavailable)?;
-
-        let socket = directory.path().join(SOCKET);
-        let mut call = Call::new(CONTEXT, Access::Serving, START).throttled();
-        call.arguments
-            .push(backend::path_flag("--address=unix:", &socket));
-        call.stdin = Some(&input);
-
-        Ok(Self {
-            process: session.start(&call, READY)?,
-            client: SocketClient::new(&socket).map_err(unavailable)?,
-            _directory: directory,
-            _stdin: stdin,
-        })
+        let process = session.start_server(Call::new(CONTEXT, Access::Serving, FLAGS), &[])?;
+        let client = SocketClient::new(&process.socket())
+            .map_err(|cause| failed(&format!("cannot start kopia ({cause})")))?;
+        Ok(Self { process, client })
     }
 
     /// `None` after any failure. The server closes the connection without giving a reason.
@@ -125,7 +90,7 @@ mod tests {
     /// What the client makes of this response.
     fn body(response: &'static str) -> Option<Vec<u8>> {
         let directory = tempfile::tempdir().unwrap();
-        let socket = directory.path().join(SOCKET);
+        let socket = directory.path().join("socket");
         let listener = UnixListener::bind(&socket).unwrap();
         std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();

@@ -1,22 +1,20 @@
-//! The storage from which the engine reads a Kopia repository without kopia: a directory or S3, with a download limit.
+//! The storage through which the engine reads and writes a Kopia repository without kopia, with limits and a cache.
 
-use crate::backend::listing::{self, Depth};
+mod bucket;
+
+use crate::activity;
 use crate::disk_cache::DiskCache;
 use crate::kopia::Connection;
-use crate::{Location, activity, diagnosis};
-use futures::TryStreamExt as _;
-use holdfast_kopia_format::{Blob, DirectoryStorage, Error, FORMAT_BLOB, METADATA_PACK, Storage};
-use object_store::ObjectStoreExt as _;
-use object_store::aws::AmazonS3;
-use object_store::path::Path;
+use bucket::BucketStorage;
+pub(in crate::kopia) use bucket::object_key;
+use bytes::Bytes;
+use holdfast_kopia_format::{Blob, DirectoryStorage, Error, FORMAT_BLOB, METADATA_PACK, ObjectLock, Storage};
 use parking_lot::Mutex;
-use std::fmt::Display;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
-use tokio::runtime::{Builder, Runtime};
 
 /// The unit in which metadata is downloaded and cached.
 const BLOCK_BYTES: u64 = 256 << 10;
@@ -26,20 +24,29 @@ const MIN_LIMITED_REQUEST_BYTES: u64 = 1 << 20;
 /// `None` if only kopia can read the repository's location. Sends no request.
 pub(super) fn open(
     connection: &Connection,
-    limit: &Arc<DownloadLimit>,
+    download: &Arc<RateLimit>,
 ) -> Result<Option<Box<dyn Storage>>, Error> {
     let at = &connection.at;
-    let limit = Arc::clone(limit);
+    let download = Arc::clone(download);
+    let upload = RateLimit::new(connection.session.throttle.upload);
     if let Some(root) = at.directory() {
         let storage = DirectoryStorage::open(root)?;
-        return Ok(Some(Box::new(Limited { storage, limit })));
+        return Ok(Some(Box::new(Limited {
+            storage,
+            download,
+            upload,
+        })));
     }
     if at.is_kopia_only() || at.point_in_time().is_some() || object_key(at.prefix(), FORMAT_BLOB).is_none() {
         return Ok(None);
     }
 
     let storage = BucketStorage::new(at)?;
-    let storage = Limited { storage, limit };
+    let storage = Limited {
+        storage,
+        download,
+        upload,
+    };
     if connection.shares_cache {
         // kopia's cache keeps the metadata.
         return Ok(Some(Box::new(storage)));
@@ -47,80 +54,14 @@ pub(super) fn open(
     Ok(Some(Box::new(MetadataCache::new(storage))))
 }
 
-fn failed(cause: impl Display) -> Error {
-    Error::Storage(cause.to_string())
-}
-
-struct BucketStorage {
-    store: AmazonS3,
-    runtime: Runtime,
-    /// Need not end with a slash.
-    prefix: String,
-}
-
-impl BucketStorage {
-    fn new(at: &Location) -> Result<Self, Error> {
-        Ok(Self {
-            store: at.s3_client().map_err(failed)?,
-            runtime: Builder::new_multi_thread()
-                .worker_threads(2)
-                .enable_all()
-                .build()
-                .map_err(failed)?,
-            prefix: at.prefix().to_owned(),
-        })
-    }
-}
-
-/// The key of a blob. `None` if the client would change it: without its leading slash, it is the key of another repository.
-pub(in crate::kopia) fn object_key(prefix: &str, blob: &str) -> Option<Path> {
-    let name = format!("{prefix}{blob}");
-    Path::parse(&name).ok().filter(|key| key.as_ref() == name)
-}
-
-impl Storage for BucketStorage {
-    fn list(&self, prefix: &str) -> Result<Vec<Blob>, Error> {
-        let prefix = format!("{}{prefix}", self.prefix);
-        let mut blobs = Vec::new();
-
-        // Other repositories may be below this one.
-        let listed = listing::pages(&self.store, &prefix, Depth::Children).try_for_each(|page| {
-            blobs.extend(page.objects.iter().filter_map(|object| {
-                let name = object.location.as_ref().strip_prefix(&self.prefix)?;
-                Some(Blob {
-                    name: name.to_owned(),
-                    bytes: object.size,
-                })
-            }));
-            futures::future::ok(())
-        });
-        self.runtime
-            .block_on(listed)
-            .map_err(|cause| failed(diagnosis::with_root_cause(&cause)))?;
-        Ok(blobs)
-    }
-
-    fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
-        let key = object_key(&self.prefix, name)
-            .ok_or_else(|| Error::Unsupported("an unusual prefix".to_owned()))?;
-        match self.runtime.block_on(self.store.get_range(&key, range)) {
-            Ok(bytes) => Ok(bytes.into()),
-            Err(object_store::Error::NotFound { .. }) => {
-                Err(Error::Damaged(format!("{name} does not exist")))
-            }
-            Err(cause) => Err(failed(diagnosis::with_root_cause(&cause))),
-        }
-    }
-}
-
-/// Keeps the average rate of all threads' downloads below a limit.
-pub(super) struct DownloadLimit {
+/// Keeps the average rate of all threads' downloads, or of their uploads, below a limit.
+pub(super) struct RateLimit {
     bytes_per_second: Option<u64>,
     /// When the bytes so far are within the limit.
     free_at: Mutex<Instant>,
 }
 
-impl DownloadLimit {
+impl RateLimit {
     pub(super) fn new(bytes_per_second: Option<u64>) -> Self {
         Self {
             bytes_per_second: bytes_per_second.filter(|rate| *rate > 0),
@@ -128,7 +69,7 @@ impl DownloadLimit {
         }
     }
 
-    /// Waits until a download of `bytes` is within the limit.
+    /// Waits until a transfer of `bytes` is within the limit.
     pub(super) fn wait(&self, bytes: u64) {
         let Some(rate) = self.bytes_per_second else { return };
         let until = {
@@ -144,10 +85,11 @@ impl DownloadLimit {
     }
 }
 
-/// Applies a [`DownloadLimit`] to every blob.
+/// Applies a [`RateLimit`] to every blob.
 struct Limited<S> {
     storage: S,
-    limit: Arc<DownloadLimit>,
+    download: Arc<RateLimit>,
+    upload: RateLimit,
 }
 
 impl<S: Storage> Storage for Limited<S> {
@@ -156,13 +98,13 @@ impl<S: Storage> Storage for Limited<S> {
     }
 
     fn read(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
-        let Some(rate) = self.limit.bytes_per_second else {
+        let Some(rate) = self.download.bytes_per_second else {
             return self.storage.read(name, range);
         };
         // A block of metadata can reach far beyond the end of its pack, so only the response shows its size.
         if name.starts_with(METADATA_PACK) {
             let bytes = self.storage.read(name, range)?;
-            self.limit.wait(bytes.len() as u64);
+            self.download.wait(bytes.len() as u64);
             return Ok(bytes);
         }
 
@@ -170,7 +112,7 @@ impl<S: Storage> Storage for Limited<S> {
         let mut bytes = Vec::new();
         for start in range.clone().step_by(step as usize) {
             let length = step.min(range.end - start);
-            self.limit.wait(length);
+            self.download.wait(length);
             let part = self.storage.read(name, start..start + length)?;
             bytes.extend_from_slice(&part);
             if (part.len() as u64) < length {
@@ -178,6 +120,15 @@ impl<S: Storage> Storage for Limited<S> {
             }
         }
         Ok(bytes)
+    }
+
+    fn write(&self, name: &str, bytes: Bytes, lock: Option<&ObjectLock>) -> Result<(), Error> {
+        self.upload.wait(bytes.len() as u64);
+        self.storage.write(name, bytes, lock)
+    }
+
+    fn delete(&self, name: &str) -> Result<(), Error> {
+        self.storage.delete(name)
     }
 }
 
@@ -241,6 +192,14 @@ impl<S: Storage> Storage for MetadataCache<S> {
         bytes.truncate(skipped + (range.end - range.start) as usize);
         Ok(bytes.get(skipped..).unwrap_or_default().to_vec())
     }
+
+    fn write(&self, name: &str, bytes: Bytes, lock: Option<&ObjectLock>) -> Result<(), Error> {
+        self.storage.write(name, bytes, lock)
+    }
+
+    fn delete(&self, name: &str) -> Result<(), Error> {
+        self.storage.delete(name)
+    }
 }
 
 #[cfg(test)]
@@ -275,6 +234,14 @@ mod tests {
             self.reads.lock().push(range.clone());
             Ok(self.part(&range))
         }
+
+        fn write(&self, _: &str, _: Bytes, _: Option<&ObjectLock>) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn delete(&self, _: &str) -> Result<(), Error> {
+            Ok(())
+        }
     }
 
     #[test]
@@ -300,7 +267,8 @@ mod tests {
     fn limit_covers_indexes_and_listings() -> Result<(), Error> {
         let limited = Limited {
             storage: Recorded::new(10),
-            limit: Arc::new(DownloadLimit::new(Some(100))),
+            download: Arc::new(RateLimit::new(Some(100))),
+            upload: RateLimit::new(None),
         };
 
         for name in ["xn0", "q1"] {
@@ -317,7 +285,8 @@ mod tests {
         let started = Instant::now();
         let limited = Limited {
             storage: Recorded::new(RATE + 10),
-            limit: Arc::new(DownloadLimit::new(Some(RATE))),
+            download: Arc::new(RateLimit::new(Some(RATE))),
+            upload: RateLimit::new(None),
         };
 
         assert!(limited.read("p1", 0..RATE + 10)? == limited.storage.blob);

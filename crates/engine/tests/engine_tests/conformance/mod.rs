@@ -274,18 +274,12 @@ pub fn partly_unreadable_source_saves_no_snapshot(engine: &dyn Engine) {
         deepest.pop();
     }
     let result = repository.back_up(&[fixture.request("one")], &mut |_, _| panic!("taken"));
+    let error = result.unwrap_err();
     // `SourceUnreadable` would advise another user.
-    assert_eq!(class(result), ErrorClass::Failed);
-    // kopia's report on stdout quotes the path, which stands in for any text that contains the password.
-    let top = fixture.source().join(PASSWORD);
-    fs::rename(fixture.source().join("d".repeat(250)), &top).unwrap();
-    let result = repository.back_up(&[fixture.request("one")], &mut |_, _| panic!("taken"));
-    let message = result.unwrap_err().to_string();
-    assert!(message.contains("file name too long"), "{message}");
-    let is_of_kopia = message.contains("spec.errorHandling");
-    assert!(!is_of_kopia || !message.contains(PASSWORD), "{message}");
+    assert_eq!(error.class(), ErrorClass::Failed);
+    assert!(error.to_string().contains("file name too long"), "{error}");
     assert!(repository.list().unwrap().snapshots.is_empty());
-    fs::remove_dir_all(top).unwrap();
+    fs::remove_dir_all(fixture.source().join("d".repeat(250))).unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
 }
 
