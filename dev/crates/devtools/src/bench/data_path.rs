@@ -15,6 +15,7 @@ mod rollback_jobs;
 mod session;
 mod shapes;
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -41,8 +42,11 @@ pub struct Limits {
     mover_mebibytes: u32,
     /// The factor by which any cost of an operation may grow with ten times the input.
     tenfold_growth: f64,
-    /// The multiple of the CLI's time that a backup may take.
+    /// The multiple of the CLI's time that a Restic backup, or the restore of a large file through kopia, may take.
     seconds_ratio: f64,
+    /// The same multiple for each Kopia backup, and for the geometric mean of the shapes' first backups.
+    backup_ratio_kopia: f64,
+    first_backups_mean_ratio_kopia: f64,
     /// The same multiple for a Kopia restore or download from S3.
     restore_ratio_kopia: f64,
     /// The same multiple for small files that kopia supplies.
@@ -93,7 +97,7 @@ pub struct Args {
     /// For `data-path`: MiB of the large file.
     #[arg(long, default_value_t = LARGE_MEBIBYTES)]
     large: u32,
-    /// For `data-path`: directory for the small files and their repositories. Needs 5 GiB.
+    /// For `data-path`: directory for the small files and their repositories. Needs 6 GiB.
     #[arg(long, default_value = "/dev/shm")]
     scratch: PathBuf,
 }
@@ -112,11 +116,20 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     };
     let runs = harness.runs;
     for (name, engine) in ENGINES {
+        let reports = RefCell::new(Vec::new());
         for (shape_name, shape) in Shape::ALL {
             part(&format!("shapes-{shape_name}-{name}"), &|| {
                 shapes::measure(&fixtures.on_s3(engine)?, shape, runs, limits)
+                    .inspect(|report| reports.borrow_mut().push((shape, report.clone())))
             });
         }
+        if engine == EngineKind::Kopia
+            && let Some(mean) =
+                shapes::mean_of_first_backups(&reports.take(), limits.first_backups_mean_ratio_kopia)
+        {
+            harness.finish("data-path/shapes-mean-kopia", Ok(mean));
+        }
+
         part(&format!("large-{name}"), &|| {
             let setup = fixtures.in_directory(engine, &harness.workspace.join("target"))?;
             large_file(&setup, args.large, runs, limits)

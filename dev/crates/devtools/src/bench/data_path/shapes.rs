@@ -27,6 +27,9 @@ const SETTLING_TIME: Duration = Duration::from_secs(3);
 const REPETITIONS: usize = 3;
 const REPETITION_TIME: Duration = Duration::from_secs(15);
 
+const RANDOM_FILES: u32 = 4;
+const FIRST_BACKUP: &str = "Backup";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shape {
     /// Small files in one directory.
@@ -37,16 +40,19 @@ pub(super) enum Shape {
     Links,
     /// One file with 1 MiB of data.
     Sparse,
+    /// A few large files that cannot be compressed.
+    Random,
     /// A few files with many earlier backups.
     History,
 }
 
 impl Shape {
-    pub(super) const ALL: [(&str, Self); 5] = [
+    pub(super) const ALL: [(&str, Self); 6] = [
         ("flat", Self::Flat),
         ("deep", Self::Deep),
         ("links", Self::Links),
         ("sparse", Self::Sparse),
+        ("random", Self::Random),
         ("history", Self::History),
     ];
 
@@ -57,6 +63,7 @@ impl Shape {
             Self::Deep => (1_000, "levels"),
             Self::Links => (10_000, "files"),
             Self::Sparse => (4_000, "MiB"),
+            Self::Random => (1_000, "MiB"),
             Self::History => (50, "backups"),
         }
     }
@@ -79,6 +86,9 @@ impl Shape {
                 File::create(&path)?.set_len(bytes)?;
                 files::overwrite(&path, bytes / 3, 1 << 20)
             }
+            Self::Random => (0..RANDOM_FILES).try_for_each(|number| {
+                files::write_large(&root.join(number.to_string()), size / RANDOM_FILES)
+            }),
             Self::History => files::write_small(root, 1_000),
         }
     }
@@ -139,8 +149,7 @@ pub(super) fn measure(setup: &Setup, shape: Shape, runs: usize, limits: &Limits)
 
             if let Some(cli) = large.cli {
                 let ratio = large.ours.usage.seconds / cli.usage.seconds;
-                report.sample(format!("{name}: mover / CLI"), "x", ratio).goal =
-                    large.limit.map(Goal::MedianAtMost);
+                report.sample(ratio_name(name), "x", ratio).goal = large.limit.map(Goal::MedianAtMost);
             }
             let pairs = large.ours.values().into_iter().zip(small.ours.values());
             let growth = pairs.map(|(large, small)| large / small).fold(0.0, f64::max);
@@ -155,6 +164,30 @@ pub(super) fn measure(setup: &Setup, shape: Shape, runs: usize, limits: &Limits)
             .goal(Goal::AtMost(limits.mover_mebibytes.into()));
     }
     Ok(report)
+}
+
+fn ratio_name(operation: &str) -> String {
+    format!("{operation}: mover / CLI")
+}
+
+/// The geometric mean of the first backups' ratios. `None` unless each shape that has a first backup is among the `reports`.
+pub(super) fn mean_of_first_backups(reports: &[(Shape, Report)], limit: f64) -> Option<Report> {
+    let logarithm = |shape: Shape| {
+        let (_, report) = reports.iter().find(|(measured, _)| *measured == shape)?;
+        let [_, median, _] = report.metric(&ratio_name(FIRST_BACKUP))?.spread();
+        Some(median.ln())
+    };
+    let shapes = Shape::ALL
+        .into_iter()
+        .filter(|(_, shape)| *shape != Shape::History);
+    let logarithms: Vec<_> = shapes.map(|(_, shape)| logarithm(shape)).collect::<Option<_>>()?;
+    let mean = (logarithms.iter().sum::<f64>() / logarithms.len() as f64).exp();
+
+    let mut report = Report::default();
+    report
+        .sample(ratio_name("First backups, geometric mean"), "x", mean)
+        .goal(Goal::MedianAtMost(limit));
+    Some(report)
 }
 
 /// Writes the volume, and runs every operation on it. Fails if a restore, a rollback or a download gives other files.
@@ -202,9 +235,12 @@ fn run_all(setup: &Setup, shape: Shape, size: u32, limits: &Limits) -> Result<Ve
     let mut both =
         |operation| -> Result<_> { Ok((cost(ours.measure(operation))?, cost(baseline.measure(operation))?)) };
 
-    let restore_limit = (setup.engine == EngineKind::Kopia).then_some(limits.restore_ratio_kopia);
+    let (backup_limit, restore_limit) = match setup.engine {
+        EngineKind::Kopia => (limits.backup_ratio_kopia, Some(limits.restore_ratio_kopia)),
+        EngineKind::Restic => (limits.seconds_ratio, None),
+    };
     let (mover, cli) = both(Operation::Backup)?;
-    add("Backup", mover, Some(cli), Some(limits.seconds_ratio));
+    add(FIRST_BACKUP, mover, Some(cli), Some(backup_limit));
     for (name, changes_file) in [("Unchanged backup", false), ("Changed backup", true)] {
         let started = Instant::now();
         let mut pairs = Vec::new();
@@ -218,7 +254,7 @@ fn run_all(setup: &Setup, shape: Shape, size: u32, limits: &Limits) -> Result<Ve
         let ratio = |(mover, cli): &(Cost, Cost)| mover.usage.seconds / cli.usage.seconds;
         pairs.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
         let (mover, cli) = pairs[pairs.len() / 2];
-        add(name, mover, Some(cli), Some(limits.seconds_ratio));
+        add(name, mover, Some(cli), Some(backup_limit));
     }
     let (mover, cli_restore) = both(Operation::Restore)?;
     add("Restore", mover, Some(cli_restore), restore_limit);
@@ -257,4 +293,26 @@ fn run_all(setup: &Setup, shape: Shape, size: u32, limits: &Limits) -> Result<Ve
         "the rollback has left the changed file"
     );
     Ok(rows)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mean_needs_every_first_backup_and_no_later_one() {
+        let ratios = [1.0, 0.25, 0.5, 0.125, 2.0, 9.0];
+        let measured = |((_, shape), ratio)| {
+            let mut report = Report::default();
+            report.sample(ratio_name(FIRST_BACKUP), "x", ratio);
+            (shape, report)
+        };
+        let reports: Vec<_> = Shape::ALL.into_iter().zip(ratios).map(measured).collect();
+        let missed =
+            |reports, limit| mean_of_first_backups(reports, limit).map(|mean| mean.metrics[0].missed());
+
+        assert_eq!(missed(&reports, 0.51), Some(false));
+        assert_eq!(missed(&reports, 0.49), Some(true));
+        assert_eq!(missed(&reports[1..], 0.51), None);
+    }
 }
