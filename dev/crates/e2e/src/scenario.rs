@@ -267,6 +267,15 @@ impl Scenario {
         Ok(())
     }
 
+    /// Limits the uploads to the Kopia repository, so that a backup of new data lasts equally long on every machine.
+    pub async fn limit_uploads(&self, bytes_per_second: u32) -> Result<()> {
+        let throttle = json!({ "uploadBytesPerSecond": bytes_per_second });
+        let patch = json!({ "spec": { "moverDefaults": { "throttle": throttle } } });
+        self.kubectl(&format!("patch kopiarepo {REPOSITORY} --type=merge -p '{patch}'"))
+            .await
+            .map(drop)
+    }
+
     /// Runs a shell command with the cluster's kubectl on `PATH`, and returns stdout.
     pub async fn shell(&self, line: &str) -> Result<String> {
         shell(&self.lab, line, self.lab.kubeconfig.parent()).await

@@ -182,7 +182,7 @@ pub async fn snapshots(lab: &Lab, set: &Set, members: &[Member]) -> Result<Vec<T
     Ok(all)
 }
 
-/// Kopia needs longer because it starts several processes per snapshot.
+/// Kopia needs longer because it commits an index for each snapshot, and lists the repository again.
 fn timeout(snapshots: usize) -> Duration {
     let each = u64::try_from(snapshots).unwrap_or(u64::MAX).saturating_mul(5);
     match objects::engine() {

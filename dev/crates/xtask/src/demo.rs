@@ -92,7 +92,7 @@ impl Args {
     /// The number of backups in the mass deletion.
     pub fn backups(&self, engine: Engine) -> usize {
         let default = match engine {
-            // Each backup costs two kopia processes.
+            // Each backup commits an index, and lists the repository again.
             Engine::Kopia => 100,
             Engine::Restic => 200,
         };

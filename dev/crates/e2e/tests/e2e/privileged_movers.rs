@@ -173,10 +173,7 @@ async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
         failure.message
     );
     assert_eq!(status.snapshot, None);
-    // Kopia leaves an incomplete manifest, which it cleans up itself.
-    if whole {
-        assert_eq!(scenario.count().await?, 0, "a partial snapshot was kept");
-    }
+    assert_eq!(scenario.count().await?, 0, "a partial snapshot was kept");
     scenario.end().await
 }
 

@@ -2,7 +2,7 @@
 
 use super::User;
 use anyhow::{Context as _, Result};
-use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, Scenario};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario};
 use holdfast_e2e::{Lab, Poll, eventually, kill, pods, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -12,10 +12,7 @@ use std::time::Duration;
 async fn slow_backups(name: &str) -> Result<Scenario> {
     let lab = Lab::for_test().await?;
     let scenario = Scenario::with_repository(&lab, name, None).await?;
-    let patch = json!({ "spec": { "moverDefaults": { "throttle": { "uploadBytesPerSecond": 1 << 18 } } } });
-    scenario
-        .kubectl(&format!("patch kopiarepo {REPOSITORY} --type=merge -p '{patch}'"))
-        .await?;
+    scenario.limit_uploads(1 << 18).await?;
     let fill = "head -c 33554432 /dev/urandom > large";
     pods::run_on_pvc(&lab, &scenario.namespace, DATA_PVC, fill).await?;
     Ok(scenario)

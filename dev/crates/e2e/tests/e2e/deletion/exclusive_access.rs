@@ -119,7 +119,8 @@ async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<
         if !objects::deletes_need_exclusive_access() {
             return assert_concurrent(scenario, watch, &movers, &to_delete).await;
         }
-        // Takes about a minute when throttled.
+        // The upload takes about a minute.
+        scenario.limit_uploads(800_000).await?;
         more_data(scenario, "head -c 50000000 /dev/urandom").await?;
         scenario.cpu_of_new_containers(Some(UNSCHEDULABLE_CPU)).await?;
         let queued = create_snapshot(scenario, "queued").await?;

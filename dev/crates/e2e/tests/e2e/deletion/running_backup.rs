@@ -4,6 +4,7 @@
 use super::with;
 use anyhow::{Context, Result};
 use holdfast_api::names;
+use holdfast_api::repository::Engine;
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario, suffix};
 use holdfast_e2e::{Poll, TIMEOUT, objects, pods, until, until_every};
 use k8s_openapi::api::batch::v1::Job;
@@ -53,7 +54,10 @@ async fn in_data(scenario: &Scenario, script: &str) -> Result<()> {
 async fn deletion_stops_a_running_backup() -> Result<()> {
     with("stops-a-run", None, async |scenario, watch| {
         let ns = &scenario.namespace;
-        // Random data for the mover to write, and then a 1 TiB hole so that the backup cannot finish.
+        // The backup must not finish. Restic reads the 1 TiB hole, and Kopia needs 25 minutes to upload the random data.
+        if objects::engine() == Engine::Kopia {
+            scenario.limit_uploads(1 << 15).await?;
+        }
         let large_file = format!("/volumes/{DATA_PVC}/much");
         in_data(
             scenario,

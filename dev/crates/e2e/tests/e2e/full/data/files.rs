@@ -1,8 +1,6 @@
 //! Tests unusual files, damaged repositories, emptied volumes and snapshots from other tools.
 
-use super::{
-    TIMEOUT, checksums, host_program, is_kopia, job_with_program, patch, restore, sh, start, status_with,
-};
+use super::{TIMEOUT, checksums, host_program, job_with_program, patch, restore, sh, start, status_with};
 use anyhow::{Context, Result};
 use holdfast_api::{conditions, names};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, VAULT_PVC};
@@ -81,26 +79,13 @@ async fn invalid_names_and_hidden_changes_are_not_lost() -> Result<()> {
     sh(
         &s,
         DATA_PVC,
-        r"for n in 350 351; do f=$(printf caf\\$n.txt); echo $n > $f; done; ln -s $f caf-link",
+        r"for n in 350 351; do f=$(printf caf\\$n.txt); echo $n > $f; done; ln -s $f caf-link; echo x | tee x x.kopia-entry",
     )
     .await?;
-    if is_kopia() {
-        let mut snapshot = objects::snapshot(&s.namespace, "invalid", POLICY);
-        snapshot["spec"]["failurePolicy"] = json!({ "backoffLimit": 0 });
-        s.lab.create(snapshot).await?;
-        let failed = s
-            .snapshot_condition("invalid", conditions::READY, |c| c.reason == "SnapshotFailed")
-            .await?;
-        assert!(
-            failed.message.contains(r"caf\xe8.txt") && failed.message.contains(r"caf\xe9.txt"),
-            "{failed:?}"
-        );
-        sh(&s, DATA_PVC, "rm caf*").await?;
-    }
     s.back_up("one", POLICY).await?;
     restore(&s, "back", json!({}), "RestoreSucceeded").await?;
     assert_eq!(checksums(&s, "back").await?, checksums(&s, DATA_PVC).await?);
-    assert!(is_kopia() || sh(&s, "back", "cat caf-link").await? == "351\n");
+    assert_eq!(sh(&s, "back", "cat caf-link").await?, "351\n");
     s.end().await
 }
 
