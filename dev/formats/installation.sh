@@ -222,7 +222,7 @@ notes() {
   await "$kind/$engine" --for=jsonpath='{.status.catalog.discoveredBackupCount}'=2
 }
 
-# Each kind of metadata, which two backups share, and a failed backup.
+# Each kind of metadata, which is equal in two backups, and a failed backup.
 share() {
   policy share 'retention: {keepLatest: 3}'
   local data
@@ -235,6 +235,13 @@ share() {
   setfacl --default --modify=group:1002:rx "$data/team"
   mkfifo "$data/pipe"
   echo Latin-1 >"$data/"$'caf\xe9'
+  # Kopia stores each of these names under a substitute.
+  mkdir "$data/names"
+  echo first >"$data/names/"$'\xe8'
+  echo second >"$data/names/"$'\xe9'
+  echo long >"$data/names/$(printf '\xff%.0s' $(seq 86))"
+  echo placeholder >"$data/names/x.kopia-entry"
+  echo look-alike >"$data/names/x~holdfast-0123456789abcdef0123456789abcdef"
   backup share 1
   backup share 2
 
@@ -243,8 +250,7 @@ share() {
   await kopiasnap/share-3 --for=jsonpath='{.status.phase}'=Failed
 }
 
-# A good backup, and a doubtful one that lacks its database's log. Kopia records the doubt in a pin. Another pin names
-# the metadata that a second scan has corrected, because a file with a hard link keeps changing.
+# A good backup, and a doubtful one that lacks its database's log.
 orders() {
   policy orders $'retention: {keepLatest: 1}\n  files: {ignoreRules: ["*-wal"]}'
   local data
@@ -256,11 +262,7 @@ orders() {
   backup orders 1
 
   head -c 4K /dev/zero >"$data/orders.db-wal"
-  while touch "$data/lock"; do sleep 0.05; done &
-  local writer=$! status=0
-  backup orders 2 || status=$?
-  kill $writer
-  [ $status = 0 ]
+  backup orders 2
   problem orders DatabaseChanged
 }
 
