@@ -44,7 +44,7 @@ impl Servers {
     }
 }
 
-fn serve(directory: &Path) -> SocketAddr {
+pub fn serve(directory: &Path) -> SocketAddr {
     serve_with_errors(directory, Arc::new(|_| None))
 }
 
@@ -89,7 +89,7 @@ pub fn run_in_child(variables: &[(&str, &str)]) {
     );
 }
 
-fn bucket(server: SocketAddr, name: &str, prefix: &str) -> Bucket {
+pub fn bucket(server: SocketAddr, name: &str, prefix: &str) -> Bucket {
     Bucket {
         access: BucketAccess {
             name: name.to_owned(),
