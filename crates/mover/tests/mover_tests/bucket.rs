@@ -1,5 +1,6 @@
 //! Serves a test's repository through an S3 server that records requests and can have an outage.
 
+use crate::faults::FaultyProxy;
 use crate::support::{Fixture, Run, ids_in, wait_until};
 use holdfast_protocol::backend::{BackendAccess, BucketAccess};
 use holdfast_protocol::work::{EngineKind, MoverJobSpec, Operation};
@@ -142,6 +143,14 @@ impl Bucket {
             engine,
             ..Fixture::empty()
         })
+    }
+
+    /// A Kopia repository that the fixture's own runs and [`crate::kopia::connect`] use too, through the returned proxy.
+    pub fn for_all_runs() -> (Self, FaultyProxy) {
+        let mut bucket = Self::new(EngineKind::Kopia);
+        let proxy = FaultyProxy::in_front_of(&mut bucket);
+        bucket.fixture.bucket = Some(bucket.backend());
+        (bucket, proxy)
     }
 
     /// Like [`Fixture::through_kopia`].

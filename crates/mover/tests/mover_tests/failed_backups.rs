@@ -2,35 +2,24 @@
 
 use crate::bucket::Bucket;
 use crate::kopia::{connect, kopia, manifests};
-use crate::support::{CLUSTER, Fixture, on_both_engines, source};
+use crate::races::in_reading_order;
+use crate::support::{CLUSTER, Fixture, PASSWORD, on_both_engines, source};
 use crate::volumes::SmallVolume;
+use holdfast_engine::kopia::Kopia;
+use holdfast_engine::{BackupRequest, Engine as _, Location, Password};
 use holdfast_protocol::outcome::FailureClass;
-use holdfast_protocol::source_dir;
 use holdfast_protocol::work::{Abandoned, Effort, EngineKind, Operation, Ownership, SourceId};
 use jiff::Timestamp;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 const SIZE: u64 = 5_000_000;
 
 fn write_random(path: &Path, size: u64) {
     let mut random = File::open("/dev/urandom").unwrap().take(size);
     io::copy(&mut random, &mut File::create(path).unwrap()).unwrap();
-}
-
-/// Creates two directories, and returns them in the order in which kopia reads them.
-fn in_reading_order(root: &Path) -> [PathBuf; 2] {
-    let mut directories = ["one", "two"].map(|name| root.join(name));
-    for path in &directories {
-        fs::create_dir(path).unwrap();
-    }
-    directories.sort_by_key(|path| {
-        fs::read_dir(root)
-            .unwrap()
-            .position(|entry| entry.unwrap().path() == *path)
-    });
-    directories
 }
 
 fn stored_bytes(fixture: &Fixture) -> u64 {
@@ -62,10 +51,13 @@ fn collect_garbage(fixture: &Fixture) {
 fn data_before_an_unreadable_file_is_freed() {
     let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
     fixture.central = true;
-    let [large, unreadable] = in_reading_order(&fixture.path("source"));
+    let [large, unreadable] =
+        in_reading_order(&fixture.path("source"), |_, path| fs::create_dir(path).unwrap());
     fixture.directory(unreadable.to_str().unwrap(), 0o700);
-    for uid in ["first", "second"] {
-        write_random(&large.join("file"), SIZE);
+    for (uid, is_new) in [("first", true), ("second", true), ("retry", false)] {
+        if is_new {
+            write_random(&large.join("file"), SIZE);
+        }
         let mut item = fixture.item(uid);
         item.options.parallel_reads = Some(1);
         let run = fixture.run_as(1000, Operation::Backup { items: vec![item] });
@@ -73,7 +65,11 @@ fn data_before_an_unreadable_file_is_freed() {
     }
     connect(&fixture);
     assert_eq!(manifests(&fixture).len(), 1);
-    assert!(stored_bytes(&fixture) > 2 * SIZE);
+    assert_eq!(
+        stored_bytes(&fixture) / SIZE,
+        2,
+        "the retry uploads nothing again"
+    );
     collect_garbage(&fixture);
     assert!(
         stored_bytes(&fixture) < SIZE / 10,
@@ -82,58 +78,83 @@ fn data_before_an_unreadable_file_is_freed() {
     );
 }
 
-/// Backs up `size` new bytes from the directory `mount` as `path`, and kills kopia once a checkpoint has all of that data.
-fn interrupt_backup(fixture: &Fixture, mount: &str, path: &str, size: u64) {
-    let root = fixture.path(&format!(".{path}{mount}"));
-    fs::create_dir_all(&root).unwrap();
-    let [large, endless] = in_reading_order(&root);
-    write_random(&large.join("file"), size);
-    File::create(endless.join("file"))
-        .unwrap()
-        .set_len(1 << 40)
-        .unwrap();
-    let script = format!(
-        r#"case "$*" in *--checkpoint-interval*) ;; *'snapshot create'*)
-            "$0" "$@" --checkpoint-interval=1s &
-            for _ in $(seq 60); do
-                sleep 1
-                "$0" snapshot list --json policy@namespace:{path} | grep -q '"dirs":3' && break
-            done
-            kill -9 $! $$
-        esac"#
-    );
-    let mut item = fixture.item(path);
-    item.read_from = root.display().to_string();
-    item.source.path = path.to_owned();
-    item.options.parallel_reads = Some(1);
-    item.options.compressor = Some("s2-default".to_owned());
-    let run = fixture.run_wrapped(&script, Operation::Backup { items: vec![item] });
-    assert!(run.cause().contains("killed"), "{}", run.message);
+/// A clock in the year 2020 on which a backup is so slow that it saves a checkpoint after each chunk.
+fn fast_clock() -> Timestamp {
+    static SECOND: AtomicI64 = AtomicI64::new(1_600_000_000);
+    Timestamp::from_second(SECOND.fetch_add(30 * 60, Ordering::Relaxed)).unwrap()
+}
+
+/// Leaves the checkpoints of a backup of `size` new bytes, which a mover of `cluster` has taken of the source `path`.
+fn interrupt_backup(fixture: &Fixture, cluster: &str, path: &str, size: u64) {
+    fixture.directory(&path[1..], 0o755);
+    let root = fixture.path(&path[1..]);
+    write_random(&root.join("file"), size);
+    let request = BackupRequest {
+        read_from: root,
+        source: SourceId {
+            path: path.to_owned(),
+            ..source()
+        },
+        cluster: cluster.to_owned(),
+        snapshot_uid: path.to_owned(),
+        tags: Default::default(),
+        description: None,
+        options: Default::default(),
+        has_hooks: false,
+        is_paused: false,
+    };
+
+    let engine = Kopia {
+        clock: Some(fast_clock),
+        ..Kopia::default()
+    };
+    let at = Location::Directory(fixture.path("repository"));
+    let mut repository = engine.open(&at, &Password::new(PASSWORD)).unwrap();
+    let mut saved = Vec::new();
+    let done = repository.survey_and_back_up(&[request], &|_, _, _| {}, &mut |_, new| {
+        saved.push(new.id.clone())
+    });
+    done.unwrap();
+    repository.delete(&saved).unwrap();
+}
+
+/// Leaves an incomplete snapshot of kopia's CLI from the year 2019.
+fn interrupt_cli(fixture: &Fixture) {
+    fixture.directory("home", 0o755);
+    for number in 0..300 {
+        fs::write(fixture.path(&format!("home/{number}")), [0; 10_000]).unwrap();
+    }
+    let home = fixture.path("home");
+    let mut arguments = vec![
+        "snapshot",
+        "create",
+        "--upload-limit-mb=1",
+        home.to_str().unwrap(),
+    ];
+    arguments.extend([
+        "--start-time=2019-01-01 00:00:00 UTC",
+        "--end-time=2019-01-01 01:00:00 UTC",
+    ]);
+    arguments.push("--override-source=policy@namespace:/other-client");
+    kopia(fixture, &arguments);
 }
 
 #[test]
 #[ignore = "slow, needs kopia"]
 fn maintenance_deletes_only_checkpoints_of_this_clusters_ended_backups() {
     let fixture = Fixture::with(EngineKind::Kopia);
-    let cluster_dir = source_dir(CLUSTER);
-    let mut complete = fixture.item("complete");
-    complete.read_from = fixture.path(&format!(".{cluster_dir}")).display().to_string();
-    fs::create_dir_all(&complete.read_from).unwrap();
-    assert_eq!(
-        fixture
-            .run(Operation::Backup {
-                items: vec![complete]
-            })
-            .code,
-        Some(0)
-    );
-    interrupt_backup(&fixture, &cluster_dir, "/ended", SIZE);
-    interrupt_backup(&fixture, &cluster_dir, "/running", 1);
-    interrupt_backup(&fixture, &source_dir("other"), "/other-cluster", 1);
-    interrupt_backup(&fixture, "/home", "/other-client", 1);
-    let saved_before = Timestamp::now();
-    interrupt_backup(&fixture, &cluster_dir, "/recent", 1);
+    fixture.back_up(0..1);
     connect(&fixture);
+    interrupt_backup(&fixture, CLUSTER, "/ended", SIZE);
+    interrupt_backup(&fixture, CLUSTER, "/running", 1);
+    interrupt_backup(&fixture, "other", "/other-cluster", 1);
+    interrupt_cli(&fixture);
+    let saved_before = fast_clock();
+    interrupt_backup(&fixture, CLUSTER, "/recent", 1);
+    let mut others = manifests(&fixture)
+        .into_iter()
+        .filter(|row| row["source"]["path"] != "/pvc/data");
+    assert!(others.all(|row| row["incomplete"].is_string()));
     assert!(stored_bytes(&fixture) > SIZE);
 
     let running = SourceId {

@@ -1,10 +1,13 @@
 //! A proxy in front of a test's bucket that fails or stalls chosen requests.
 
 use crate::bucket::Bucket;
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -61,6 +64,30 @@ impl FaultyProxy {
             start = start.or_else(|| starts(request).then(Instant::now));
             (start?.elapsed() < period).then_some(fault)
         });
+    }
+
+    /// Runs a mover, and kills it and its kopia in place of serving the first request that `is_last` accepts. Returns `None`
+    /// then, and otherwise whether the mover has succeeded.
+    pub fn kill_at(
+        &self,
+        mut command: Command,
+        mut is_last: impl FnMut(&str) -> bool + Send + 'static,
+    ) -> Option<bool> {
+        let group = Arc::new(OnceLock::new());
+        let (started, mut is_killed) = (Arc::clone(&group), false);
+        self.inject(move |request| {
+            if !is_killed && is_last(request) {
+                is_killed = true;
+                kill_process_group(*started.wait(), Signal::KILL).unwrap();
+            }
+            is_killed.then_some(Fault::Disconnect)
+        });
+
+        let mut mover = command.process_group(0).stdout(Stdio::null()).spawn().unwrap();
+        group.set(Pid::from_child(&mover)).unwrap();
+        let code = mover.wait().unwrap().code();
+        self.inject(|_| None);
+        code.map(|code| code == 0)
     }
 
     fn serve(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {

@@ -1,14 +1,19 @@
 //! Tests the mover binary against Kopia repositories.
 
+use crate::bucket::{Bucket, KEY_ID, SECRET};
+use crate::races::{change_at_first_upload, through_server, write_more_than_a_pack};
 use crate::restores::{assert_reports_unrestored_owner, restore_item};
-use crate::support::{Fixture, PASSWORD, batch, member};
+use crate::support::{Fixture, PASSWORD, batch, member, source};
+use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::Existing;
-use holdfast_protocol::work::{BackupOptions, BatchMember, CacheSizes, EngineKind, KopiaFormat, Operation};
+use holdfast_protocol::work::{
+    BackupOptions, BatchMember, CacheSizes, EngineKind, KopiaFormat, MoverJobSpec, Operation,
+};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub fn binary() -> String {
@@ -41,18 +46,99 @@ pub fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
 }
 
 pub fn connect(fixture: &Fixture) {
-    let path = fixture.path("repository");
-    kopia(
-        fixture,
-        &[
-            "repository",
-            "connect",
-            "filesystem",
-            "--max-list-cache-duration=0s",
-            "--path",
-            path.to_str().unwrap(),
-        ],
-    );
+    let storage = match &fixture.bucket {
+        Some(BackendAccess::S3(bucket)) => format!(
+            "s3 --bucket={} --disable-tls --endpoint={} --access-key={KEY_ID} --secret-access-key={SECRET}",
+            bucket.name,
+            bucket.endpoint.as_ref().unwrap()
+        ),
+        _ => format!("filesystem --path={}", fixture.path("repository").display()),
+    };
+    let arguments = format!("repository connect {storage} --max-list-cache-duration=0s");
+    kopia(fixture, &arguments.split(' ').collect::<Vec<_>>());
+}
+
+/// The tags of the backup with this ID, as `kopia snapshot create` takes them. Needs [`connect`].
+pub fn tags_of(fixture: &Fixture, id: &str) -> Vec<String> {
+    let manifest = manifests(fixture)
+        .into_iter()
+        .find(|row| row["id"] == id)
+        .unwrap();
+    let tags = manifest["tags"].as_object().unwrap().iter();
+    tags.map(|(key, value)| {
+        format!(
+            "{}:{}",
+            key.strip_prefix("tag:").unwrap(),
+            value.as_str().unwrap()
+        )
+    })
+    .collect()
+}
+
+/// Backs up `root` with the CLI, as the movers of formats 1 and 2 did. The result has the other fields of `like`. Needs
+/// [`connect`].
+pub fn back_up_with_cli(
+    fixture: &Fixture,
+    root: &Path,
+    tags: &[String],
+    like: &TakenSnapshot,
+) -> TakenSnapshot {
+    let source = format!("--override-source={}", source());
+    let mut arguments = vec![
+        "snapshot",
+        "create",
+        "--json",
+        "--force-hash=100",
+        &source,
+        root.to_str().unwrap(),
+    ];
+    arguments.extend(tags.iter().flat_map(|tag| ["--tags", tag]));
+
+    let manifest: serde_json::Value = serde_json::from_str(&kopia(fixture, &arguments)).unwrap();
+    TakenSnapshot {
+        snapshot_id: manifest["id"].as_str().unwrap().into(),
+        start_time: manifest["startTime"].as_str().unwrap().parse().unwrap(),
+        ..like.clone()
+    }
+}
+
+/// Replaces the backup that the last mover has `taken` with one that names no metadata.
+pub fn replace_without_metadata(fixture: &Fixture, taken: &TakenSnapshot) -> TakenSnapshot {
+    let spec = MoverJobSpec::parse(&fs::read_to_string(fixture.path("work.json")).unwrap()).unwrap();
+    let Operation::Backup { items } = spec.operation else {
+        panic!("not a backup");
+    };
+
+    connect(fixture);
+    for rule in items[0].options.ignore.iter().flatten() {
+        kopia(
+            fixture,
+            &["policy", "set", &source().to_string(), "--add-ignore", rule],
+        );
+    }
+    let mut tags = tags_of(fixture, &taken.snapshot_id);
+    tags.retain(|tag| !tag.starts_with("holdfast-metadata:"));
+    let replaced = back_up_with_cli(fixture, items[0].read_from.as_ref(), &tags, taken);
+    kopia(fixture, &["snapshot", "delete", "--delete", &taken.snapshot_id]);
+
+    // The next mover may be another user.
+    let shared = Command::new("chmod")
+        .args(["-R", "a+rwX"])
+        .arg(fixture.path("repository"))
+        .status();
+    assert!(shared.unwrap().success());
+    replaced
+}
+
+/// Adds or removes pins, which act as tags, on the backup with this Snapshot UID. Needs [`connect`].
+pub fn change_pins(fixture: &Fixture, uid: &str, flag: &str, pins: &[String]) {
+    let mut all = manifests(fixture).into_iter();
+    let backup = all.find(|manifest| manifest["tags"]["tag:holdfast-snapshot"] == uid);
+    let backup = backup.unwrap();
+    let flags: Vec<_> = pins.iter().map(|pin| format!("{flag}={pin}")).collect();
+    let mut arguments = vec!["snapshot", "pin", backup["id"].as_str().unwrap()];
+    arguments.extend(flags.iter().map(String::as_str));
+    kopia(fixture, &arguments);
 }
 
 /// All snapshot manifests, complete or not. Needs [`connect`].
@@ -218,49 +304,82 @@ fn bootstrap_survives_parameter_and_policy_errors() {
 #[ignore = "needs kopia"]
 fn backup_applies_options_tags_and_description() {
     let fixture = fixture();
+    fixture.directory("source/cache", 0o755);
+    let tag = "Signature: 8a477f597d28d172789f06886806bc55";
+    fs::write(fixture.path("source/cache/CACHEDIR.TAG"), tag).unwrap();
+    fs::write(fixture.path("source/photo.jpg"), "j".repeat(2000)).unwrap();
+    fs::write(fixture.path("source/ignored.tmp"), "t".repeat(4000)).unwrap();
+
     let mut item = fixture.item("uid-0");
     item.description = Some("before the upgrade".to_owned());
     item.tags = [("team".to_owned(), "a".to_owned())].into();
     item.options = BackupOptions {
         ignore: Some(vec!["*.tmp".to_owned()]),
         ignore_cache_dirs: Some(false),
-        ignore_file_errors: true,
-        ignore_dir_errors: false,
-        ignore_unknown_types: Some(false),
         compressor: Some("zstd".to_owned()),
         never_compress: vec![".jpg".to_owned()],
-        force_hash_percent: None,
-        parallel_reads: None,
+        ..BackupOptions::default()
     };
     let mut other = fixture.item("uid-1");
     other.source.path = "/pvc/other".to_owned();
-    other.options.ignore_dir_errors = true;
+    other.options.ignore_cache_dirs = Some(true);
     let run = fixture.run(Operation::Backup {
         items: vec![item, other],
     });
     assert_eq!(run.code, Some(0), "{}", run.message);
+    let sizes: Vec<_> = run.taken().iter().map(|taken| taken.size_bytes).collect();
+    assert_eq!(sizes, [3500 + tag.len() as u64, 7500]);
+
     connect(&fixture);
     let read = |arguments: &[&str]| -> serde_json::Value {
         serde_json::from_str(&kopia(&fixture, arguments)).unwrap()
     };
-    let policy = |path: &str| {
-        let source = format!("policy@namespace:{path}");
-        read(&["policy", "show", &source, "--json"])
+    let contents = read(&["content", "list", "--json", "--non-prefixed"]);
+    let is_compressed = |bytes: u64| {
+        let mut all = contents.as_array().unwrap().iter();
+        let content = all.find(|content| content["originalLength"] == bytes).unwrap();
+        content["length"].as_u64().unwrap() < bytes
     };
-    let first = policy("/pvc/data");
-    assert_eq!(first["files"]["ignore"], json!(["*.tmp"]));
-    assert_eq!(first["files"]["ignoreCacheDirs"], false);
-    let allowed = |policy: &serde_json::Value| {
-        ["File", "Directory"].map(|kind| policy["errorHandling"][format!("ignore{kind}Errors")] == true)
-    };
-    assert_eq!(allowed(&first), [true, false]);
-    assert_eq!(allowed(&policy("/pvc/other")), [false, true]);
-    assert_eq!(first["errorHandling"]["ignoreUnknownTypes"], false);
-    let compression = json!({ "compressorName": "zstd", "neverCompress": [".jpg"] });
-    assert_eq!(first["compression"], compression);
+    assert_eq!([1000, 2000, 4000].map(is_compressed), [true, false, false]);
+
     let listed = read(&["snapshot", "list", "policy@namespace:/pvc/data", "--json"]);
     assert_eq!(listed[0]["description"], "before the upgrade");
     assert_eq!(listed[0]["tags"]["tag:team"], "a");
+}
+
+#[test]
+#[ignore = "slow, needs kopia, root"]
+fn each_error_option_skips_only_its_kind_of_entry() {
+    let (fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
+    let back_up = |uid: &str, ignore_file_errors, ignore_dir_errors, ignore_unknown_types| {
+        let mut item = fixture.item(uid);
+        item.options = BackupOptions {
+            ignore_file_errors,
+            ignore_dir_errors,
+            ignore_unknown_types,
+            force_hash_percent: Some(100),
+            ..BackupOptions::default()
+        };
+        let run = fixture.run_as(1050, Operation::Backup { items: vec![item] });
+        run.taken()
+            .first()
+            .map(|taken| taken.files_failed)
+            .ok_or(run.class())
+    };
+    let unreadable = Err(Some(FailureClass::SourceUnreadable));
+
+    fixture.directory("source/sub", 0o700);
+    assert_eq!(back_up("1", true, false, None), unreadable);
+    assert_eq!(back_up("2", false, true, None), Ok(1));
+
+    fixture.directory("source/sub", 0o755);
+    fs::set_permissions(fixture.path("source/a"), fs::Permissions::from_mode(0o600)).unwrap();
+    assert_eq!(back_up("3", false, true, None), unreadable);
+    assert_eq!(back_up("4", true, false, None), Ok(1));
+
+    let _socket = std::os::unix::net::UnixListener::bind(fixture.path("source/socket")).unwrap();
+    assert_eq!(back_up("5", true, true, Some(false)), unreadable);
+    assert_eq!(back_up("6", true, true, None), Ok(1));
 }
 
 #[test]
@@ -394,16 +513,22 @@ fn omissions_are_reported_also_by_a_retried_job() {
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn parallel_reads_are_passed_to_kopia() {
-    let fixture = fixture();
-    let calls = fixture.path("calls");
-    let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
-    let mut item = fixture.item("uid");
-    item.options.parallel_reads = Some(3);
-    let mut command = fixture.command(&fixture.spec(Operation::Backup { items: vec![item] }));
-    command.env("KOPIA_BIN", wrapper);
-    assert_eq!(fixture.finish(command).taken()[0].size_bytes, 1500);
-    assert!(fs::read_to_string(calls).unwrap().contains("--parallel=3"));
+fn one_parallel_read_opens_one_file_at_a_time() {
+    let bucket = Bucket::new(EngineKind::Kopia);
+    let files = ["source/1", "source/2", "source/sub/3"].map(|name| bucket.fixture.path(name));
+    files.iter().for_each(|path| write_more_than_a_pack(path));
+
+    let run = change_at_first_upload(&bucket, bucket.fixture.item("uid"), || {
+        let processes = fs::read_dir("/proc").unwrap().flatten();
+        let descriptors = processes
+            .flat_map(|process| fs::read_dir(process.path().join("fd")))
+            .flatten();
+        let open = descriptors
+            .flatten()
+            .flat_map(|descriptor| descriptor.path().read_link());
+        assert_eq!(open.filter(|path| files.contains(path)).count(), 1);
+    });
+    assert_eq!(run.class(), None, "{}", run.message);
 }
 
 #[test]
@@ -465,9 +590,9 @@ fn throttle_applies_only_to_the_command_that_moves_data() {
         &fixture,
         &format!("echo \"$*\" {limits} >> '{}'", calls.display()),
     );
-    let mut spec = fixture.spec(Operation::Backup {
+    let mut spec = fixture.spec(through_server(Operation::Backup {
         items: vec![fixture.item("uid-0")],
-    });
+    }));
     spec.repository.throttle = Some(holdfast_protocol::work::Throttle {
         upload: Some(70_000_000),
         download: Some(90_000_000),
@@ -483,7 +608,7 @@ fn throttle_applies_only_to_the_command_that_moves_data() {
         .collect();
     let [call] = limited[..] else { panic!("{calls}") };
     for part in [
-        "snapshot create",
+        "server start",
         "UploadSpeedBytesPerSecond\":70000000",
         "DownloadSpeedBytesPerSecond\":90000000",
     ] {

@@ -43,10 +43,9 @@ fn jobs_repeat_no_read_and_list_other_sources_only_if_they_find_no_backup() {
     fixture.unique_id.clone_from(&created.outcome().unique_id);
 
     let items = vec![fixture.item_of_copy("first")];
-    let first = "policy set, policy show, snapshot create";
-    assert_commands(&fixture, Operation::Backup { items }, first);
+    assert_commands(&fixture, Operation::Backup { items }, "");
     let items = vec![fixture.item_of_copy("unchanged")];
-    let taken = assert_commands(&fixture, Operation::Backup { items }, "snapshot create")
+    let taken = assert_commands(&fixture, Operation::Backup { items }, "")
         .taken()
         .remove(0);
 

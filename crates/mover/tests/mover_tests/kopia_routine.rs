@@ -1,9 +1,10 @@
-//! Tests that a routine Kopia backup starts one process, and that anything unusual still reaches kopia.
+//! Tests that a routine Kopia backup starts no process, and that anything unusual still reaches kopia.
 
 use crate::bucket::Bucket;
 use crate::kopia::{connect, kopia, manifests, program};
 use crate::kopia_commands::{assert_commands, run_and_record};
 use crate::privileged::walk;
+use crate::races::{before_reading, through_server};
 use crate::restores::{restore_item, wanted};
 use crate::support::{Fixture, Run, random_bytes, source};
 use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
@@ -11,11 +12,11 @@ use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use serde_json::Value;
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 
-const ROUTINE: &str = "snapshot create";
-/// kopia confirms the policy, which needs no change.
-const CONFIRMED_AGAIN: &str = "policy show, snapshot create";
+/// The kopia commands of a routine backup.
+const ROUTINE: &str = "";
 
 fn backup(item: BackupItem) -> Operation {
     Operation::Backup { items: vec![item] }
@@ -65,7 +66,7 @@ fn added_bytes_count_the_new_chunks() {
 
 #[test]
 #[ignore = "needs kopia"]
-fn changed_kopia_policy_is_confirmed_again() {
+fn only_a_kopia_policy_that_expires_the_source_is_corrected() {
     let (fixture, _) = with_backup();
     let own = source().to_string();
 
@@ -85,13 +86,13 @@ fn changed_kopia_policy_is_confirmed_again() {
         &below,
     ] {
         kopia(&fixture, &["policy", "set", target, "--keep-daily=1"]);
-        back_up(&fixture, fixture.item(target), CONFIRMED_AGAIN);
+        back_up(&fixture, fixture.item(target), ROUTINE);
     }
 
     kopia(&fixture, &["policy", "set", &own, "--keep-latest=1"]);
-    let repaired = "policy set, policy show, policy show, snapshot create";
-    back_up(&fixture, fixture.item("repaired"), repaired);
+    back_up(&fixture, fixture.item("repaired"), "policy set");
     back_up(&fixture, fixture.item("routine"), ROUTINE);
+    kopia(&fixture, &["snapshot", "expire", "--all", "--delete"]);
     assert_eq!(manifests(&fixture).len(), 9, "kopia has expired no backup");
 }
 
@@ -104,10 +105,9 @@ fn edited_options_are_applied() {
         item.options.ignore = Some(rules.iter().map(ToString::to_string).collect());
         item
     };
-    let applied = "policy set, policy show, policy show, snapshot create";
 
     assert_eq!(
-        back_up(&fixture, ignoring("edited", &["/sub"]), applied).size_bytes,
+        back_up(&fixture, ignoring("edited", &["/sub"]), ROUTINE).size_bytes,
         1000
     );
     assert_eq!(
@@ -115,41 +115,41 @@ fn edited_options_are_applied() {
         1000
     );
     assert_eq!(
-        back_up(&fixture, ignoring("reverted", &[]), applied).size_bytes,
+        back_up(&fixture, ignoring("reverted", &[]), ROUTINE).size_bytes,
         1500
     );
 }
 
 #[test]
 #[ignore = "needs kopia"]
-fn scan_gets_the_rules_that_kopia_confirmed() {
+fn inherited_ignore_rules_are_applied_and_reported() {
     let (fixture, _) = with_backup();
     kopia(&fixture, &["policy", "set", "--global", "--add-ignore=/sub"]);
 
-    let confirmed = back_up(&fixture, fixture.item("confirmed"), CONFIRMED_AGAIN);
-    let routine = back_up(&fixture, fixture.item("routine"), ROUTINE);
-
-    assert_eq!(routine.omitted, confirmed.omitted);
-    assert!(
-        routine
-            .omitted
-            .unwrap()
-            .contains("the repository's own ignore rules")
-    );
+    for uid in ["changed", "routine"] {
+        let taken = back_up(&fixture, fixture.item(uid), ROUTINE);
+        assert_eq!(taken.size_bytes, 1000);
+        assert!(
+            taken
+                .omitted
+                .unwrap()
+                .contains("the repository's own ignore rules")
+        );
+    }
 }
 
 #[test]
 #[ignore = "needs kopia"]
-fn first_backup_corrects_its_policy_for_inherited_settings() {
+fn first_backup_adds_its_rules_to_the_inherited_ones() {
     let fixture = Fixture::with(EngineKind::Kopia);
     connect(&fixture);
     let global = ["--add-ignore=/sub", "--ignore-file-errors=true"];
     kopia(&fixture, &[&["policy", "set", "--global"], &global[..]].concat());
 
     let mut item = fixture.item("first");
+    fs::write(fixture.path("source/other"), "ignored").unwrap();
     item.options.ignore = Some(vec!["/other".to_owned()]);
-    let corrected = "policy set, policy set, policy show, policy show, snapshot create";
-    assert_eq!(back_up(&fixture, item, corrected).size_bytes, 1000);
+    assert_eq!(back_up(&fixture, item, ROUTINE).size_bytes, 1000);
 }
 
 #[test]
@@ -158,7 +158,9 @@ fn lost_index_is_reported() {
     let (fixture, _) = with_backup();
     fs::remove_dir_all(fixture.path("repository/x")).unwrap();
 
-    let (run, commands) = run_and_record(&fixture, "", backup(fixture.item("second")));
+    let before = walk(&fixture.path("repository"));
+
+    let run = fixture.run(backup(fixture.item("second")));
 
     assert_eq!(
         run.class(),
@@ -166,7 +168,7 @@ fn lost_index_is_reported() {
         "{}",
         run.message
     );
-    assert!(!commands.contains("snapshot create"), "{commands}");
+    assert_eq!(walk(&fixture.path("repository")), before);
 }
 
 #[test]
@@ -200,16 +202,26 @@ fn chunks_that_the_index_has_lost_are_uploaded_again() {
 #[test]
 #[ignore = "needs kopia"]
 fn backup_that_was_not_stored_fails() {
-    let (fixture, _) = with_backup();
-    let index = fixture.path("repository/x").display().to_string();
-    let discard = format!(
-        r#"case "$*" in *--parallel*) ;; *'snapshot create'*)
-            cp -a '{index}' '{index}.old' && "$0" "$@" --parallel=1 && rm -r '{index}' && mv '{index}.old' '{index}'
-            exit
-        esac"#
-    );
+    let (bucket, proxy) = Bucket::for_all_runs();
+    let fixture = &bucket.fixture;
+    back_up(fixture, fixture.item("first"), ROUTINE);
 
-    let (run, commands) = run_and_record(&fixture, &discard, backup(fixture.item("second")));
+    // The storage loses the new index blob before the next request.
+    let repository = fixture.path("repository");
+    let earlier = walk(&repository);
+    proxy.inject(move |_| {
+        let is_index = |path: &&PathBuf| path.file_name().unwrap().as_encoded_bytes().starts_with(b"xn");
+        for path in walk(&repository)
+            .iter()
+            .filter(is_index)
+            .filter(|path| !earlier.contains(path))
+        {
+            fs::remove_file(path).unwrap();
+        }
+        None
+    });
+
+    let (run, commands) = run_and_record(fixture, "", backup(fixture.item("second")));
 
     assert!(
         run.cause().contains("the repository does not list it"),
@@ -228,11 +240,12 @@ fn only_kopia_says_that_an_older_backup_has_disappeared() {
     let (fixture, first) = with_backup();
     back_up(&fixture, fixture.item("second"), ROUTINE);
     let delete = format!(
-        r#"case "$*" in *'snapshot create'*) "$0" --no-auto-maintenance snapshot delete --delete {} >&2; esac"#,
+        r#""$0" --no-auto-maintenance snapshot delete --delete {}"#,
         first.snapshot_id
     );
 
-    let (run, commands) = run_and_record(&fixture, &delete, backup(fixture.item("third")));
+    let third = through_server(backup(fixture.item("third")));
+    let (run, commands) = run_and_record(&fixture, &before_reading(&fixture, &delete), third);
 
     assert!(first.snapshot_id.starts_with(&vanished(&run)[0]));
     assert!(commands.contains("snapshot list"), "{commands}");
@@ -248,7 +261,7 @@ fn config_of(fixture: &Fixture, mut command: Command) -> Value {
 
     let copy = fixture.path("copied.config");
     let script = format!(
-        r#"case "$*" in *'snapshot list'*|*'policy show'*) cp "$KOPIA_CONFIG_PATH" '{}'; esac"#,
+        r#"case "$*" in *'snapshot list'*) cp "$KOPIA_CONFIG_PATH" '{}'; esac"#,
         copy.display()
     );
     command.env("KOPIA_BIN", program(fixture, &script));
@@ -267,15 +280,19 @@ fn config_of(fixture: &Fixture, mut command: Command) -> Value {
 #[test]
 #[ignore = "needs kopia"]
 fn written_config_file_equals_that_of_kopia() {
-    let fixture = &Fixture::with(EngineKind::Kopia);
-    let [written, connected] = [backup(fixture.item("first")), wanted(0)]
-        .map(|operation| config_of(fixture, fixture.command(&fixture.spec(operation))));
-    assert_eq!(written, connected);
+    let (bucket, _) = Bucket::for_all_runs();
+    fs::write(bucket.fixture.path("secret/AWS_SESSION_TOKEN"), "session-token").unwrap();
 
-    let bucket = Bucket::new(EngineKind::Kopia);
-    let fixture = &bucket.fixture;
-    fs::write(fixture.path("secret/AWS_SESSION_TOKEN"), "session-token").unwrap();
-    let [written, connected] = [backup(fixture.item("first")), wanted(0)]
-        .map(|operation| config_of(fixture, bucket.command(fixture.spec(operation))));
-    assert_eq!(written, connected);
+    for fixture in [&Fixture::with(EngineKind::Kopia), &bucket.fixture] {
+        let taken = fixture.back_up(0..1).remove(0);
+        fixture.directory("target", 0o755);
+        // A restore writes the file itself, and asks kopia for an ID that it cannot find.
+        let mut item = restore_item(fixture, &taken, Existing::Reject);
+        item.snapshot_id = "0".repeat(32).into();
+        item.start_time = Some(taken.start_time);
+
+        let [written, connected] = [Operation::Restore { item }, wanted(0)]
+            .map(|operation| config_of(fixture, fixture.command(&fixture.spec(operation))));
+        assert_eq!(written, connected);
+    }
 }

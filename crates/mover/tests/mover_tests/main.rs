@@ -27,6 +27,7 @@ mod persistent_cache;
 mod pins;
 mod privileged;
 mod provider_errors;
+mod races;
 mod replication;
 mod requests;
 mod restic_key;

@@ -4,6 +4,7 @@ use crate::bucket::Bucket;
 use crate::known_damage::{assert_restorable, back_up_with_cache, with_large_file};
 use crate::kopia::{connect, manifests, program};
 use crate::privileged::walk;
+use crate::races::through_server;
 use crate::support::{Fixture, Run, random_bytes};
 use crate::volumes::SmallVolume;
 use holdfast_protocol::PROGRESS_DEADLINE;
@@ -169,11 +170,11 @@ fn maintenance_recovers_from_cached_packs_of_zeros() {
 #[test]
 #[ignore = "needs kopia"]
 fn second_attempt_reports_the_snapshot_that_the_first_has_saved() {
-    let fixture = Fixture::with(EngineKind::Kopia);
+    let fixture = Fixture::through_kopia();
     fixture.directory("cache", 0o777);
     let fail_after_saving = format!(
-        r#"case "$KOPIA_CACHE_DIRECTORY $*" in *--parallel*) ;; '{}'*'snapshot create'*)
-            "$0" "$@" --parallel=1; echo 'panic: cache' >&2; exit 2
+        r#"case "$KOPIA_CACHE_DIRECTORY $*" in '{}'*--storage-stats*)
+            echo 'panic: cache' >&2; exit 2
         esac"#,
         fixture.path("cache").display()
     );
@@ -181,6 +182,7 @@ fn second_attempt_reports_the_snapshot_that_the_first_has_saved() {
     let items = vec![fixture.item("first")];
     let run = run_with_cache(&fixture, &fail_after_saving, Operation::Backup { items });
 
+    assert!(run.stdout.contains(RETRY), "{}", run.stdout);
     let taken = assert_restorable(&fixture, &run);
     assert_eq!(snapshot_count(&fixture), 1);
     assert_eq!(manifests(&fixture)[0]["id"], taken.snapshot_id.as_str());
@@ -190,6 +192,11 @@ fn second_attempt_reports_the_snapshot_that_the_first_has_saved() {
 #[test]
 #[ignore = "needs kopia"]
 fn running_backup_finishes_after_another_job_has_emptied_the_cache() {
+    empty_the_cache_of_a_running_backup(|backup| backup);
+    empty_the_cache_of_a_running_backup(through_server);
+}
+
+fn empty_the_cache_of_a_running_backup(route: fn(Operation) -> Operation) {
     let bucket = Bucket::new(EngineKind::Kopia);
     // A paused bucket answers no request, so the other Job needs a repository of its own.
     let other = Fixture::with(EngineKind::Kopia);
@@ -201,7 +208,7 @@ fn running_backup_finishes_after_another_job_has_emptied_the_cache() {
     );
 
     let items = vec![bucket.fixture.item("running")];
-    let mut spec = bucket.fixture.spec(Operation::Backup { items });
+    let mut spec = bucket.fixture.spec(route(Operation::Backup { items }));
     spec.repository.cache = Some(CacheSizes::default());
     let mut command = bucket.command(spec);
     command.env("HOLDFAST_CACHE_DIR", cache);
@@ -210,7 +217,11 @@ fn running_backup_finishes_after_another_job_has_emptied_the_cache() {
 
     let running = bucket.pause_backup(command, || {
         let items = vec![other.item("other")];
-        let run = run_with_cache(&other, &fail_with_the_cache, Operation::Backup { items });
+        let run = run_with_cache(
+            &other,
+            &fail_with_the_cache,
+            through_server(Operation::Backup { items }),
+        );
         assert_eq!(run.class(), None, "{}", run.message);
         assert!(run.stdout.contains(RETRY), "{}", run.stdout);
     });
@@ -268,7 +279,7 @@ fn error_that_a_volume_can_cause_is_tried_again_unless_it_names_the_repository()
     ] {
         let fail = format!("echo 'cannot open storage: {error}' >&2; exit 1");
         let items = vec![fixture.item("uid")];
-        let run = run_with_cache(&fixture, &fail, Operation::Backup { items });
+        let run = run_with_cache(&fixture, &fail, through_server(Operation::Backup { items }));
 
         assert!(run.class().is_some(), "{error}");
         assert_eq!(run.stdout.contains(RETRY), is_repeated, "{}", run.stdout);

@@ -2,6 +2,7 @@
 
 use crate::bucket::{Bucket, KEY_ID, SECRET};
 use crate::kopia::kopia;
+use crate::kopia_commands::assert_commands;
 use crate::privileged::walk;
 use crate::restores::restore_item;
 use crate::rollback::backup_item;
@@ -136,6 +137,24 @@ fn kopia_probe_detects_changes_with_at_most_ten_requests() {
     check_probe(EngineKind::Kopia, |bucket| {
         bucket.kopia(&["repository", "change-password", "--new-password=another"]);
     });
+}
+
+#[test]
+#[ignore = "needs kopia"]
+fn kopia_backup_of_one_changed_file_starts_no_process_and_sends_at_most_25_requests() {
+    let (bucket, _) = Bucket::for_all_runs();
+    let back_up = |uid| {
+        bucket.write_file("source", uid);
+        let items = vec![bucket.fixture.item_of_copy(uid)];
+        assert_commands(&bucket.fixture, Operation::Backup { items }, "")
+            .taken()
+            .remove(0)
+    };
+    back_up("first");
+
+    let requests = bucket.requests_of(|| assert_eq!(back_up("second").files_unchanged, 2));
+    println!("{} requests: {requests:#?}", requests.len());
+    assert!(requests.len() <= 25);
 }
 
 /// Compares the mover's and the CLI's backup of one changed file. Each has a parent snapshot.

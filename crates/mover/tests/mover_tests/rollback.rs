@@ -205,44 +205,34 @@ fn dry_run_is_refused_by_a_global_kopia_rule_before_and_after_a_backup_has_recor
 
 #[test]
 #[ignore = "needs kopia"]
-fn kopia_rule_for_a_subdirectory_is_reported_and_stops_a_rollback() {
-    assert_rule_for_a_subdirectory_is_found(&Fixture::with(EngineKind::Kopia));
+fn kopia_rule_for_a_subdirectory_excludes_nothing() {
+    assert_rule_for_a_subdirectory_is_ignored(&Fixture::with(EngineKind::Kopia));
 }
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn kopia_rule_for_a_subdirectory_is_found_without_the_reader() {
-    assert_rule_for_a_subdirectory_is_found(&Fixture::through_kopia());
+fn kopia_rule_for_a_subdirectory_excludes_nothing_without_the_reader() {
+    assert_rule_for_a_subdirectory_is_ignored(&Fixture::through_kopia());
 }
 
-fn assert_rule_for_a_subdirectory_is_found(fixture: &Fixture) {
+fn assert_rule_for_a_subdirectory_is_ignored(fixture: &Fixture) {
     let chosen = take(fixture, backup(fixture, "first"));
     crate::kopia::connect(fixture);
-    let set_policy = |path: &str, flag| {
-        let target = format!("{}/{path}", crate::support::source());
-        crate::kopia::kopia(fixture, &["policy", "set", &target, flag]);
-    };
+    let set_policy = |target: &str, flag| crate::kopia::kopia(fixture, &["policy", "set", target, flag]);
 
-    // Neither policy can exclude a file.
-    fs::create_dir(fixture.path("source/empty")).unwrap();
-    set_policy("empty", "--add-ignore=*");
-    set_policy("sub", "--keep-daily=1");
-    assert_eq!(take(fixture, backup(fixture, "complete")).omitted, None);
+    set_policy(&format!("{}/sub", crate::support::source()), "--add-ignore=*");
     succeeded(fixture.run(dry_run(fixture, &chosen)));
-
-    set_policy("sub", "--add-ignore=*");
-    for uid in ["changed", "routine"] {
-        for run in [dry_run(fixture, &chosen), safety_backup(fixture, &chosen)] {
-            let message = fixture.run(run).message;
-            assert!(message.contains("the kopia policy for sub matches"), "{message}");
-        }
-
-        let omitted = take(fixture, backup(fixture, uid)).omitted.unwrap();
-        assert!(omitted.contains("for a directory (1, such as sub)"), "{omitted}");
+    for operation in [backup(fixture, "second"), safety_backup(fixture, &chosen)] {
+        let taken = take(fixture, operation);
+        assert_eq!((taken.size_bytes, taken.omitted), (1500, None));
     }
 
-    set_policy("sub", "--clear-ignore");
-    succeeded(fixture.run(dry_run(fixture, &chosen)));
+    set_policy("--global", "--add-ignore=/sub");
+    let message = fixture.run(dry_run(fixture, &chosen)).message;
+    assert!(
+        message.contains("a safety backup would not contain it"),
+        "{message}"
+    );
 }
 
 fn corrupt_data_that_only_the_safety_backup_needs_is_found(engine: EngineKind) {

@@ -49,7 +49,7 @@ fn back_up_at_once(fixture: &Fixture, count: usize, configure: impl Fn(&mut Comm
 #[test]
 #[ignore = "needs kopia"]
 fn first_backup_finds_its_snapshot_among_later_ones() {
-    let fixture = Fixture::with(EngineKind::Kopia);
+    let fixture = Fixture::through_kopia();
     // No backup saves a snapshot before all have listed the source, or reads it back before all have saved one.
     let barriers = format!(
         r#"wait_for_all() {{
@@ -57,10 +57,8 @@ fn first_backup_finds_its_snapshot_among_later_ones() {
             timeout 120 sh -c 'until [ $(ls "$0" | wc -l) -ge 3 ]; do sleep 0.05; done' "$1"
         }}
         case "$*" in
-            *--parallel*) ;;
-            *'snapshot create'*)
-                wait_for_all '{0}/listed' && "$0" "$@" --parallel=1 && wait_for_all '{0}/saved'
-                exit;;
+            *'server start'*) wait_for_all '{0}/listed';;
+            *--storage-stats*) wait_for_all '{0}/saved';;
         esac"#,
         fixture.dir.path().display()
     );

@@ -1,11 +1,15 @@
 //! Tests backups of a volume whose files are deleted meanwhile, or whose disk fails.
 
+use crate::bucket::Bucket;
+use crate::ext4::empty_volume;
+use crate::known_damage::assert_restorable;
 use crate::kopia::{connect, manifests};
-use crate::privileged::walk;
-use crate::support::{Fixture, Run, on_both_engines, random_bytes};
+use crate::races::{change_at_first_upload, change_before_reading, in_reading_order, write_more_than_a_pack};
+use crate::support::{Fixture, on_both_engines, random_bytes};
+use holdfast_devcluster::loop_volume::LoopVolume;
 use holdfast_protocol::outcome::FailureClass;
-use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
-use std::fs::{self, File};
+use holdfast_protocol::work::{EngineKind, Operation};
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -68,56 +72,24 @@ fn path_that_is_too_long_is_reported_with_its_cause_and_remedy(fixture: &Fixture
     assert_eq!(back_up(excluding).class(), None);
 }
 
-/// Deletes the fixture's `paths`, which may have wildcards, while kopia reads a file in `source/sub`.
-fn delete_during_backup(fixture: &Fixture, paths: &str, mut item: BackupItem) -> Run {
-    // kopia cannot finish this file before the script truncates it.
-    let endless = File::create(fixture.path("source/sub/endless")).unwrap();
-    endless.set_len(1 << 40).unwrap();
-    item.options.compressor = Some("s2-default".to_owned());
-    item.options.parallel_reads = Some(1);
-
-    let root = fixture.dir.path().display();
-    let script = format!(
-        r#"case "$*" in *'snapshot create'*) (
-            cd {root}
-            ln source/sub/endless link
-            while [ -d /proc/$$ ] && ! ls -l /proc/$$/fd | grep -q endless; do sleep 0.02; done
-            rm -r {paths}
-            truncate -s 0 link
-        ) > /dev/null 2>&1 &
-        esac"#
-    );
-    fixture.run_wrapped(&script, Operation::Backup { items: vec![item] })
-}
-
 #[test]
 #[ignore = "needs kopia"]
-fn deleted_directory_is_a_temporary_obstacle() {
-    const SIZE: usize = 1_000_000;
-    let fixture = Fixture::with(EngineKind::Kopia);
-    // The retry must reuse those of these files that kopia reads before the directory.
-    for number in 0..10 {
-        fs::write(fixture.path(&format!("source/{number}")), random_bytes(SIZE / 10)).unwrap();
-    }
+fn directory_that_is_deleted_or_renamed_after_its_listing_does_not_fail_the_backup() {
+    let (bucket, _) = Bucket::for_all_runs();
+    let fixture = &bucket.fixture;
+    let [large, deleted, renamed] = in_reading_order(&fixture.path("source"), |_, path| {
+        fs::create_dir(path).unwrap();
+        fs::write(path.join("file"), "contents").unwrap();
+    });
+    write_more_than_a_pack(&large.join("file"));
 
-    let run = delete_during_backup(&fixture, "source/sub", fixture.item("uid-0"));
+    let run = change_at_first_upload(&bucket, fixture.item("uid"), || {
+        fs::remove_dir_all(deleted).unwrap();
+        fs::rename(renamed, fixture.path("source/new name")).unwrap();
+    });
 
-    assert_eq!(
-        (run.code, run.class()),
-        (Some(1), Some(FailureClass::SourceChanged)),
-        "{}",
-        run.message
-    );
-    assert!(run.cause().contains("the backup failed: /sub"), "{}", run.message);
-
-    fixture.back_up(0..1);
-    let files = walk(&fixture.path("repository/p"))
-        .into_iter()
-        .filter(|path| path.is_file());
-    let stored: u64 = files.map(|path| path.metadata().unwrap().len()).sum();
-    assert!(stored < SIZE as u64 * 21 / 20, "{stored} bytes were uploaded");
-    connect(&fixture);
-    assert_eq!(manifests(&fixture).len(), 1, "the partial snapshot is gone");
+    let taken = assert_restorable(fixture, &run);
+    assert_eq!((taken.files_failed, run.repeats()), (0, 0));
 }
 
 #[test]
@@ -131,7 +103,11 @@ fn vanished_volume_and_missing_directory_of_a_copy_fail_the_backup() {
             fixture.item("uid")
         };
 
-        let run = delete_during_backup(&fixture, paths, item);
+        let run = change_before_reading(
+            &fixture,
+            &format!("rm -r {paths}"),
+            Operation::Backup { items: vec![item] },
+        );
 
         assert!(
             matches!(
@@ -141,32 +117,47 @@ fn vanished_volume_and_missing_directory_of_a_copy_fail_the_backup() {
             "{paths}: {}",
             run.message
         );
+        connect(&fixture);
+        assert_eq!(manifests(&fixture).len(), 0);
     }
 }
 
-/// A file whose reads fail with `EIO`, as they do at the unmapped start of a process's memory.
-struct BadSector(PathBuf);
+/// A file whose reads fail with `EIO`, because its disk has shrunk.
+struct BadSector {
+    path: PathBuf,
+    _volume: LoopVolume,
+}
 
 impl BadSector {
-    fn at(path: PathBuf) -> Self {
-        let memory = format!("/proc/{}/mem", std::process::id());
-        let mounted = Command::new("mount")
-            .args(["--bind", &memory])
-            .arg(&path)
+    fn at(fixture: &Fixture, name: &str) -> Self {
+        let (image, path) = (fixture.path("disk"), fixture.path(name));
+        let volume = empty_volume(&image);
+        let file = volume.path().join("file");
+        fs::write(&file, random_bytes(100_000)).unwrap();
+        volume.remount().unwrap();
+
+        let script =
+            r#"mount --bind "$1" "$2" && truncate -s 4096 "$0" && losetup -c "$(losetup -j "$0" -nO NAME)""#;
+        let broken = Command::new("sh")
+            .args(["-c", script])
+            .args([&image, &file, &path])
             .status();
-        assert!(mounted.unwrap().success());
-        Self(path)
+        assert!(broken.unwrap().success());
+        Self {
+            path,
+            _volume: volume,
+        }
     }
 }
 
 impl Drop for BadSector {
     fn drop(&mut self) {
-        let _ = Command::new("umount").arg(&self.0).status();
+        let _ = Command::new("umount").arg(&self.path).status();
     }
 }
 
 fn failing_disk_is_reported_with_remedies_that_work(fixture: &Fixture) {
-    let _bad = BadSector::at(fixture.path("source/sub/b"));
+    let _bad = BadSector::at(fixture, "source/sub/b");
     let back_up = |item| fixture.run(Operation::Backup { items: vec![item] });
 
     let run = back_up(fixture.item("failed"));

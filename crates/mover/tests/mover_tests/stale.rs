@@ -3,9 +3,10 @@
 mod changes;
 
 use crate::ext4::{empty_volume, read_at_once};
-use crate::kopia::{connect, manifests};
+use crate::kopia::{self, connect, manifests};
+use crate::races::change_before_reading;
 use crate::restores::restore_item;
-use crate::support::{Fixture, Run, batch, member, on_both_engines, source};
+use crate::support::{Fixture, Run, batch, member, on_both_engines, source, wait_until};
 use holdfast_devcluster::loop_volume::LoopVolume;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use holdfast_protocol::restore::Existing;
@@ -27,9 +28,6 @@ on_both_engines! {
 
 const BLOCK: usize = 4096;
 const TABLE: &str = "base/1/table";
-/// A script that makes every `snapshot delete` fail.
-const FAILING_DELETION: &str =
-    r#"case "$*" in *'snapshot delete'*) echo 'connection refused' >&2; exit 1; esac"#;
 
 /// An ext4 volume whose [`TABLE`] was overwritten in place from `A` to `B`, and two unfrozen copies of it.
 struct Volume {
@@ -208,39 +206,41 @@ fn checkpoint_of_an_interrupted_backup_is_not_reused() {
     let volume = Volume::new(fixture, None);
     back_up(fixture, "complete", &fixture.path("source"), VolumeRead::Live);
 
-    // kopia reads the table beside a file that never ends, and is killed once a checkpoint has the table.
+    // The CLI, as in format 2, reads the table beside a file that never ends. It is killed once a checkpoint has the table.
     let endless = File::create(volume.stale.path().join(TABLE).with_file_name("endless")).unwrap();
     endless.set_len(1 << 40).unwrap();
-    let interrupt = format!(
-        r#"case "$*" in *--checkpoint-interval*) ;; *'snapshot create'*)
-            "$0" "$@" --checkpoint-interval=1s --parallel=8 &
-            for _ in $(seq 120); do
-                sleep 1
-                for root in $("$0" snapshot list --all --json | grep -oE 'k[0-9a-f]{{32,}}'); do
-                    "$0" show "$root/{TABLE}" | grep -q A && break 2
-                done
-            done
-            kill -9 $! $$
-        esac"#
-    );
-    let attempt = backup(fixture, "retried", volume.stale.path(), &metadata(volume.copied));
-    let killed = fixture.run_wrapped(&interrupt, attempt);
-    assert!(killed.cause().contains("killed"), "{}", killed.message);
+    connect(fixture);
+    let mut create = kopia::command(fixture);
+    create.args(["snapshot", "create", "--checkpoint-interval=1s", "--parallel=8"]);
+    create
+        .arg(format!("--override-source={}", source()))
+        .arg(volume.stale.path());
+    let mut cli = create.spawn().unwrap();
+    wait_until("a checkpoint has the table", || {
+        manifests(fixture).iter().any(|row| {
+            let table = format!("{}/{TABLE}", row["rootEntry"]["obj"].as_str().unwrap());
+            let shown = kopia::command(fixture).args(["show", &table]).output().unwrap();
+            shown.stdout.starts_with(b"A")
+        })
+    });
+    cli.kill().unwrap();
+    cli.wait().unwrap();
 
     let retried = back_up(fixture, "retried", volume.synced.path(), volume.copied);
     assert_eq!(restored_letter(fixture, &retried), 'B');
 }
 
-/// A script that backs up the stale copy just before the first `snapshot create`.
-fn other_client(fixture: &Fixture, volume: &Volume) -> String {
-    format!(
-        r#"case "$*" in *'snapshot create'*)
-            mkdir '{}' 2>/dev/null && "$0" --no-auto-maintenance snapshot create '{}' --override-source={} >/dev/null 2>&1
-        esac"#,
-        fixture.path("once").display(),
+/// Backs up the synced copy. Another client backs up the stale one after the mover has chosen its parent.
+fn back_up_beside_other_client(fixture: &Fixture, volume: &Volume) -> Run {
+    let other_client = format!(
+        r#""$0" --no-auto-maintenance snapshot create '{}' --override-source={}"#,
         volume.stale.path().display(),
         source()
-    )
+    );
+    let operation = backup(fixture, "synced", volume.synced.path(), &metadata(volume.copied));
+    let run = change_before_reading(fixture, &other_client, operation);
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    run
 }
 
 #[test]
@@ -249,50 +249,23 @@ fn first_backup_is_taken_once_although_a_parent_appears() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     let volume = Volume::new(fixture, None);
 
-    let script = format!("{FAILING_DELETION}\n{}", other_client(fixture, &volume));
-    let operation = backup(fixture, "synced", volume.synced.path(), &metadata(volume.copied));
-    let synced = fixture.run_wrapped(&script, operation);
-
-    assert_eq!(synced.code, Some(0), "{}", synced.message);
+    let synced = back_up_beside_other_client(fixture, &volume);
     assert_eq!(restored_letter(fixture, &synced), 'B');
+
+    connect(fixture);
+    assert_eq!(manifests(fixture).len(), 2);
 }
 
 #[test]
 #[ignore = "needs kopia, root"]
-fn parent_that_appears_just_before_kopia_starts_is_not_reused() {
+fn parent_that_appears_just_before_the_reading_is_not_reused() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     let volume = Volume::new(fixture, None);
     back_up(fixture, "complete", &fixture.path("source"), VolumeRead::Live);
 
-    // The other client can undo a deletion, although kopia has reported its success.
-    let lost_deletion = format!(
-        r#"case "$*" in *'snapshot delete'*) mkdir '{}' 2>/dev/null && exit 0; esac"#,
-        fixture.path("lost").display()
-    );
-    let script = format!("{lost_deletion}\n{}", other_client(fixture, &volume));
-    let operation = backup(fixture, "synced", volume.synced.path(), &metadata(volume.copied));
-    let synced = fixture.run_wrapped(&script, operation);
+    let synced = back_up_beside_other_client(fixture, &volume);
     assert_eq!(restored_letter(fixture, &synced), 'B');
 
     connect(fixture);
     assert_eq!(manifests(fixture).len(), 3);
-}
-
-#[test]
-#[ignore = "slow, needs kopia, root"]
-fn retry_does_not_report_a_snapshot_of_an_unchecked_parent() {
-    let fixture = &Fixture::with(EngineKind::Kopia);
-    let volume = Volume::new(fixture, None);
-    back_up(fixture, "complete", &fixture.path("source"), VolumeRead::Live);
-
-    let script = format!("{FAILING_DELETION}\n{}", other_client(fixture, &volume));
-    let attempt = backup(fixture, "live", volume.live.path(), &metadata(VolumeRead::Live));
-    let failed = fixture.run_wrapped(&script, attempt);
-    assert_eq!(failed.code, Some(1), "{}", failed.message);
-
-    let retried = back_up(fixture, "live", volume.live.path(), VolumeRead::Live);
-    assert_eq!(restored_letter(fixture, &retried), 'B');
-
-    connect(fixture);
-    assert_eq!(manifests(fixture).len(), 4, "the retry deletes nothing");
 }

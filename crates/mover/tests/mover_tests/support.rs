@@ -61,6 +61,8 @@ pub struct Fixture {
     /// UID that the mover switches to.
     pub user: Option<u32>,
     pub central: bool,
+    /// The bucket that all runs use in place of the directory `repository`.
+    pub bucket: Option<BackendAccess>,
 }
 
 /// Exit code and output of a mover run.
@@ -139,6 +141,7 @@ impl Fixture {
             omits_metadata: false,
             user: None,
             central: false,
+            bucket: None,
         }
     }
 
@@ -216,7 +219,7 @@ impl Fixture {
             central: self.central,
             repository: RepositoryAccess {
                 engine: self.engine,
-                backend: self.backend("repository"),
+                backend: self.bucket.clone().unwrap_or_else(|| self.backend("repository")),
                 password_key: "KOPIA_PASSWORD".to_owned(),
                 unique_id: self.unique_id.clone(),
                 user: self.user,
@@ -297,9 +300,8 @@ impl Fixture {
     fn prepared(&self, spec: &MoverJobSpec, mut command: Command) -> Command {
         fs::write(self.path("work.json"), serde_json::to_string(spec).unwrap()).unwrap();
         let _ = fs::remove_file(self.path("termination"));
-        if self.omits_metadata {
-            let drop_tag = r#"for a; do shift; case "$a" in --tags=holdfast-metadata:*) ;; *) set -- "$@" "$a";; esac; done"#;
-            command.env("KOPIA_BIN", crate::kopia::program(self, drop_tag));
+        if self.bucket.is_some() {
+            command.env("HOLDFAST_BACKEND_DIR", self.path("secret"));
         }
         command
             .env("HOLDFAST_WORK_PATH", self.path("work.json"))
@@ -339,13 +341,20 @@ impl Fixture {
         }
         assert!(message.len() <= holdfast_protocol::MESSAGE_LIMIT);
         let outcome = Outcome::decode(&message).ok();
-        Run {
+        let mut run = Run {
             code: output.status.code(),
             stdout,
             stderr,
             message,
             outcome,
+        };
+        if self.omits_metadata
+            && let [taken] = &run.taken()[..]
+        {
+            let replaced = crate::kopia::replace_without_metadata(self, taken);
+            run.stdout = format!("{}\n", serde_json::json!({ "taken": replaced }));
         }
+        run
     }
 
     pub fn item(&self, uid: &str) -> BackupItem {

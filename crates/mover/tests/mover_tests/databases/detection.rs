@@ -273,19 +273,23 @@ fn sqlite_is_recognized_by_its_header(bucket: &Bucket) {
 /// Restic saves the finding and the snapshot in one file.
 #[test]
 #[ignore = "needs kopia"]
-fn retry_records_the_database_that_an_interrupted_kopia_backup_could_not() {
-    let bucket = &Bucket::new(EngineKind::Kopia);
+fn kopia_backup_that_is_killed_after_its_commit_has_its_finding() {
+    let (bucket, proxy) = &Bucket::for_all_runs();
     let table = create(bucket, "table", PAGE);
     let item = paused_item(&bucket.fixture, "uid");
 
-    let mut command = backup_command(bucket, item.clone());
-    let kill = r#"case "$*" in *"snapshot pin"*) kill -9 $PPID; exit 1;; esac"#;
-    command.env("KOPIA_BIN", crate::kopia::program(&bucket.fixture, kill));
-    let killed = bucket.pause_backup(command, || write_page(&table, 0));
-    assert_eq!(killed.code, None, "{}", killed.message);
+    let mut is_committed = false;
+    let ended = proxy.kill_at(backup_command(bucket, item.clone()), move |request| {
+        if request.starts_with("PUT /repository/p") {
+            write_page(&table, 0);
+        }
+        std::mem::replace(&mut is_committed, request.starts_with("PUT /repository/xn"))
+    });
+    assert_eq!(ended, None);
+    let [saved] = list(&bucket.fixture, &bucket.backend()).try_into().unwrap();
+    assert_eq!(changed_database(&saved).as_deref(), Some("table"));
 
     let retried = bucket.run(Operation::Backup { items: vec![item] });
-    let [snapshot] = list(&bucket.fixture, &bucket.backend()).try_into().unwrap();
-    assert_eq!(snapshot.id, taken(&retried).snapshot_id);
-    assert_eq!(changed_database(&snapshot).as_deref(), Some("table"));
+    assert_eq!(taken(&retried).snapshot_id, saved.id);
+    assert_eq!(finding(bucket, &retried).as_deref(), Some("table"));
 }

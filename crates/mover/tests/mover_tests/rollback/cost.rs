@@ -135,6 +135,7 @@ fn kopia_commands_of_rollback(depth: usize, bytes: usize) -> Vec<String> {
     fs::write(&file, random_bytes(bytes)).unwrap();
 
     let log = fixture.path("calls");
+    fs::write(&log, "").unwrap();
     let kopia = crate::kopia::program(fixture, &format!("echo \"$*\" >> '{}'", log.display()));
     let run = |operation| {
         let mut command = bucket.command(fixture.spec(operation));
@@ -155,19 +156,14 @@ fn kopia_commands_of_rollback(depth: usize, bytes: usize) -> Vec<String> {
 
 #[test]
 #[ignore = "needs kopia"]
-fn rollback_starts_kopia_only_to_take_its_safety_backup() {
-    let commands = kopia_commands_of_rollback(0, 1_000);
-    assert!(
-        matches!(commands.as_slice(), [only] if only.contains("snapshot create")),
-        "{commands:#?}"
-    );
+fn rollback_starts_no_kopia_process() {
+    assert_eq!(kopia_commands_of_rollback(0, 1_000), [""; 0]);
 }
 
 #[test]
 #[ignore = "slow, needs kopia"]
-fn rollback_of_a_large_file_in_a_deep_tree_starts_no_further_kopia_process() {
-    let commands = kopia_commands_of_rollback(10, 64 << 20);
-    assert_eq!(commands.len(), 1, "{commands:#?}");
+fn rollback_of_a_large_file_in_a_deep_tree_starts_no_kopia_process() {
+    assert_eq!(kopia_commands_of_rollback(10, 64 << 20), [""; 0]);
 }
 
 #[test]

@@ -4,10 +4,10 @@
 use super::{backup, backup_item, dry_run, safety_backup, succeeded, take};
 use crate::bucket::Bucket;
 use crate::known_damage::{assert_restorable, back_up_with_cache, corrupt};
-use crate::kopia::{connect, kopia, manifests};
+use crate::kopia::{back_up_with_cli, connect, kopia, manifests};
 use crate::privileged::walk;
 use crate::restores::restore_item;
-use crate::support::{Fixture, OUTAGE_TIMEOUT, random_bytes, source};
+use crate::support::{CLUSTER, Fixture, OUTAGE_TIMEOUT, random_bytes, source};
 use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{CacheSizes, EngineKind, KopiaFormat, Operation};
@@ -358,22 +358,18 @@ fn kopia_listing_that_a_restore_rejects_fails_every_check_and_is_not_damage() {
         entry["name"] = json!("invalid");
         entry[field] = value;
 
-        // kopia copies a placeholder into the listing. It appears only after the mover has inspected the volume.
+        // kopia's CLI copies a placeholder into the listing. The tags make it an earlier attempt of the safety backup.
         let placeholder = fixture.path("source/sub/invalid.kopia-entry");
-        let wrapper = format!(
-            r#"case "$*" in *'snapshot create'*) echo '{entry}' > '{}';; esac"#,
-            placeholder.display()
-        );
-        let safety = fixture.run_wrapped(&wrapper, safety_backup(fixture, &setup.chosen));
+        fs::write(&placeholder, entry.to_string()).unwrap();
+        let tags = [
+            format!("holdfast-cluster:{CLUSTER}"),
+            "holdfast-snapshot:safety-chosen".to_owned(),
+        ];
+        let invalid = back_up_with_cli(fixture, &fixture.path("source"), &tags, &setup.chosen);
         fs::remove_file(placeholder).unwrap();
 
-        let saved = manifests(fixture);
-        assert_eq!(saved.len(), 2, "{entry}: {}", safety.stdout);
-        let invalid = TakenSnapshot {
-            snapshot_id: text(&saved[1]["id"]).as_str().into(),
-            start_time: text(&saved[1]["startTime"]).parse().unwrap(),
-            ..setup.chosen.clone()
-        };
+        let safety = fixture.run(safety_backup(fixture, &setup.chosen));
+        assert_eq!(manifests(fixture).len(), 2, "{entry}: {}", safety.stdout);
 
         fixture.directory("target", 0o755);
         let mut item = restore_item(fixture, &invalid, Existing::Reject);

@@ -1,11 +1,14 @@
 //! Tests that a Kopia backup has a volume's attributes, ACLs, hard links, special files and names, and what they cost.
 
 use super::metadata::set_attributes;
+use super::metadata_lifetime::maintain;
 use super::properties::{all_properties, everything};
 use super::{backup_item, dry_run, roll_back, set_default_acl, succeeded, take};
-use crate::kopia::{binary, connect, kopia, manifests};
+use crate::bucket::Bucket;
+use crate::kopia::{back_up_with_cli, connect, kopia, manifests, tags_of};
 use crate::kopia_commands::assert_commands;
 use crate::privileged::walk;
+use crate::races::{change_at_first_upload, change_before_reading};
 use crate::restores::{restore_item, result};
 use crate::support::{Fixture, Run, random_bytes, source};
 use holdfast_protocol::metadata::{BackupMetadata, BackupUser, VolumeRead};
@@ -18,9 +21,6 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixListener;
-
-/// The start of a `case` that matches the kopia process which reads the volume.
-const WHEN_READING: &str = r#"case "$*" in *"snapshot create"*holdfast-snapshot:*)"#;
 
 /// A Kopia repository, and a volume with every kind of metadata.
 pub(super) fn with_metadata(fixture: Fixture) -> Fixture {
@@ -139,33 +139,33 @@ fn metadata_is_stored_through_kopia_and_by_a_central_mover() {
     for fixture in [central, with_metadata(Fixture::through_kopia())] {
         take(&fixture, live(&fixture, "first"));
         assert_exact(&fixture, &take(&fixture, live(&fixture, "second")));
+        succeeded(fixture.run(maintain(false)));
         assert_eq!(metadata_snapshots(&fixture).len(), 1);
     }
 }
 
 #[test]
 #[ignore = "needs kopia"]
-fn only_new_metadata_costs_a_process_and_a_snapshot() {
+fn metadata_costs_no_process_and_only_new_metadata_keeps_a_snapshot() {
     let fixture = Fixture::with(EngineKind::Kopia);
     connect(&fixture);
+    let back_up = |uid| {
+        assert_commands(&fixture, live(&fixture, uid), "")
+            .taken()
+            .remove(0)
+    };
     let _socket = UnixListener::bind(fixture.path("source/socket")).unwrap();
-    take(&fixture, live(&fixture, "first"));
-    assert_commands(&fixture, live(&fixture, "none"), "snapshot create");
+    back_up("none");
     assert_eq!(metadata_snapshots(&fixture).len(), 0);
 
     set_attributes(&fixture.path("source/a"));
-    assert_commands(
-        &fixture,
-        live(&fixture, "new"),
-        "snapshot create, snapshot create",
-    );
-    let unchanged = assert_commands(&fixture, live(&fixture, "same"), "snapshot create")
-        .taken()
-        .remove(0);
-    assert_eq!(
-        (metadata_snapshots(&fixture).len(), unchanged.bytes_new),
-        (1, Some(0))
-    );
+    let new = back_up("new");
+    assert_eq!(back_up("same").bytes_new, Some(0));
+
+    succeeded(fixture.run(maintain(false)));
+    assert_eq!(metadata_snapshots(&fixture).len(), 1);
+    fs::remove_file(fixture.path("source/socket")).unwrap();
+    assert_exact(&fixture, &new);
 }
 
 #[test]
@@ -198,21 +198,14 @@ fn kopia_policies_neither_skip_nor_expire_metadata() {
     assert_exact(&fixture, &first);
 }
 
-/// Takes a live backup, and runs shell commands in the volume `before` and `after` kopia reads it.
-fn back_up_while(fixture: &Fixture, before: &str, after: &str) -> TakenSnapshot {
-    let script = format!(
-        "{WHEN_READING} cd '{}'; {before}; '{}' \"$@\"; code=$?; {after}; exit $code;; esac",
-        fixture.path("source").display(),
-        binary(),
-    );
-    succeeded(fixture.run_wrapped(&script, live(fixture, "busy")))
-        .taken()
-        .remove(0)
+/// Takes a live backup, and runs shell commands in the volume between its listing and its reading.
+fn back_up_after(fixture: &Fixture, commands: &str) -> TakenSnapshot {
+    let run = change_before_reading(fixture, &format!("cd source; {commands}"), live(fixture, "busy"));
+    succeeded(run).taken().remove(0)
 }
 
 /// Gives the files `plain`, `secret` and `linked` a replacement each, which has the same size and time and other metadata.
-fn with_replacements() -> Fixture {
-    let fixture = Fixture::with(EngineKind::Kopia);
+fn add_replacements(fixture: &Fixture) {
     fixture.directory("new", 0o755);
     for name in ["plain", "secret", "linked"] {
         let [old, new] = ["source", "new"].map(|directory| fixture.path(directory).join(name));
@@ -226,28 +219,33 @@ fn with_replacements() -> Fixture {
     set_attributes(&fixture.path("source/secret"));
     set_attributes(&fixture.path("new/plain"));
     fs::hard_link(fixture.path("source/linked"), fixture.path("source/sub/link")).unwrap();
-    fixture
 }
 
 #[test]
 #[ignore = "needs kopia"]
-fn file_that_is_replaced_before_kopia_reads_it_gets_nothing_of_the_old_file() {
-    let fixture = with_replacements();
-    let taken = back_up_while(&fixture, "mv ../new/* .", ":");
+fn file_that_is_replaced_before_it_is_read_gets_nothing_of_the_old_file() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    add_replacements(&fixture);
+    let taken = back_up_after(&fixture, "mv ../new/* .");
     assert_exact(&fixture, &taken);
 }
 
 #[test]
 #[ignore = "needs kopia"]
-fn file_that_is_replaced_after_kopia_has_read_it_gets_nothing_of_the_new_file() {
-    let fixture = with_replacements();
-    let of = |root: &str| ["plain", "secret"].map(|name| all_properties(&fixture.path(root).join(name)));
-    let original = of("source");
+fn file_that_is_replaced_after_it_was_read_gets_nothing_of_the_new_file() {
+    let (bucket, _) = Bucket::for_all_runs();
+    let fixture = &bucket.fixture;
+    add_replacements(fixture);
+    let original = everything(&fixture.path("source"));
 
-    restore_anew(&fixture, &back_up_while(&fixture, ":", "mv ../new/* ."));
-    assert_eq!(of("target")[1], original[1]);
-    // Nothing shows which ACL the old `plain` had, so only its owner keeps access.
-    assert_eq!(of("target")[0], original[0].replace("100644", "100600"));
+    let run = change_at_first_upload(&bucket, live_item(fixture, "busy"), || {
+        for name in ["plain", "secret", "linked"] {
+            fs::rename(fixture.path("new").join(name), fixture.path("source").join(name)).unwrap();
+        }
+    });
+
+    restore_anew(fixture, &succeeded(run).taken()[0]);
+    assert_eq!(everything(&fixture.path("target")), original);
 }
 
 #[test]
@@ -255,29 +253,31 @@ fn file_that_is_replaced_after_kopia_has_read_it_gets_nothing_of_the_new_file() 
 fn files_that_grow_or_appear_during_a_backup_keep_their_acls() {
     let fixture = fixture();
     let changes = "echo more >> a; mkdir shared/new; echo new > shared/new/file; mv shared/inherits shared/moved; mv sub renamed; mv caf* shared";
-    let taken = back_up_while(&fixture, changes, ":");
+    let taken = back_up_after(&fixture, changes);
     assert_exact(&fixture, &taken);
     succeeded(verify(&fixture, 0));
 }
 
+/// In format 2, kopia read the volume after its metadata had been recorded.
 #[test]
 #[ignore = "needs kopia"]
 fn entries_that_no_scan_saw_admit_only_their_owner() {
     let fixture = fixture();
-    let before =
-        "echo x > shared/upload.part; mkdir shared/new; echo x > shared/new/upload.part; echo x > shared/log";
-    let after = "mv shared/upload.part shared/upload; mv shared/new/upload.part shared/new/upload; echo x >> shared/log";
-    restore_anew(&fixture, &back_up_while(&fixture, before, after));
+    fixture.directory("source/shared/new", 0o755);
+    let scanned = take(&fixture, live(&fixture, "scanned"));
+    for name in ["upload.part", "new/upload.part"] {
+        fs::write(fixture.path("source/shared").join(name), "x").unwrap();
+    }
+    let tags = tags_of(&fixture, &scanned.snapshot_id);
+    restore_anew(
+        &fixture,
+        &back_up_with_cli(&fixture, &fixture.path("source"), &tags, &scanned),
+    );
 
     let mode = |name: &str| fixture.path(name).metadata().unwrap().mode() & 0o777;
     assert_eq!(mode("target/shared/upload.part"), 0o600);
     assert_eq!(mode("target/shared/new/upload.part"), 0o600);
-    for kept in ["new", "log"] {
-        assert!(
-            all_properties(&fixture.path("target/shared").join(kept)).contains("posix_acl_access"),
-            "{kept}"
-        );
-    }
+    assert!(all_properties(&fixture.path("target/shared/inherits")).contains("posix_acl_access"));
 }
 
 #[test]
@@ -373,17 +373,18 @@ fn forged_metadata_does_not_keep_a_user_from_the_contents() {
 
 #[test]
 #[ignore = "needs kopia"]
-fn deleted_metadata_snapshot_is_damage_that_the_next_backup_does_not_share() {
+fn deleted_metadata_snapshot_is_damage_that_the_next_backup_repairs() {
     let fixture = fixture();
     take(&fixture, live(&fixture, "first"));
     kopia(
         &fixture,
         &["snapshot", "delete", "--delete", &metadata_snapshots(&fixture)[0]],
     );
-    let taken = take(&fixture, live(&fixture, "second"));
-
     let run = verify(&fixture, 0);
     assert_eq!(damaged(&run), 1, "{}", run.message);
+
+    let taken = take(&fixture, live(&fixture, "second"));
+    assert_eq!(damaged(&succeeded(verify(&fixture, 0))), 0);
     assert_exact(&fixture, &taken);
 }
 
@@ -399,7 +400,6 @@ fn tenant_neither_stores_uncharged_attributes_nor_names_other_metadata() {
         fs::write(file, "").unwrap();
     }
 
-    // A central mover lets kopia measure the added bytes.
     for (uid, central) in [("first", false), ("routine", false), ("central", true)] {
         fixture.central = central;
         for file in &files {

@@ -2,7 +2,9 @@
 
 use super::faithful::{assert_exact, live, metadata_snapshots, with_metadata};
 use super::{succeeded, take};
-use crate::kopia::{binary, kopia, manifests};
+use crate::bucket::Bucket;
+use crate::kopia::{change_pins, kopia, manifests};
+use crate::races::through_server;
 use crate::support::{Fixture, batch, member, random_bytes, source};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::work::{Abandoned, BatchMember, Effort, EngineKind, Operation, Ownership};
@@ -22,7 +24,7 @@ fn change_metadata(fixture: &Fixture) {
 }
 
 /// Maintenance after all backups have ended, or while one of the source is running.
-fn maintain(is_running: bool) -> Operation {
+pub(super) fn maintain(is_running: bool) -> Operation {
     Operation::Maintain {
         effort: Effort::Full,
         ownership: Ownership {
@@ -80,21 +82,6 @@ impl State {
     }
 }
 
-/// Runs the `operation`, and kills the mover when its writing kopia process with this number has ended. The application
-/// appends to a file before each process, so that a backup has to amend its metadata.
-fn run_until(fixture: &Fixture, operation: Operation, last_process: u8) {
-    let [count, log] = ["count", "source/a"].map(|name| fixture.path(name).display().to_string());
-    std::fs::write(&count, "").unwrap();
-    let script = format!(
-        r#"case "$*" in *"snapshot create"*|*"snapshot delete"*|*"snapshot pin"*|*"maintenance run"*)
-             echo >> '{count}'; echo line >> '{log}'
-             if [ "$(wc -l < '{count}')" = {last_process} ]; then '{}' "$@"; kill -9 $PPID; exit 1; fi;; esac"#,
-        binary(),
-    );
-    let run = fixture.run_wrapped(&script, operation);
-    assert!(run.code.is_none() || run.class().is_none(), "{}", run.message);
-}
-
 mod properties {
     use super::*;
     use proptest::prelude::*;
@@ -105,6 +92,8 @@ mod properties {
         /// With `retries`, it is the previous backup's Job again.
         BackUp {
             retries: bool,
+            changes_metadata: bool,
+            is_direct: bool,
         },
         Delete(Index),
         Maintain {
@@ -114,7 +103,9 @@ mod properties {
 
     fn check(steps: usize) {
         let step = prop_oneof![
-            3 => prop::bool::weighted(0.3).prop_map(|retries| Step::BackUp { retries }),
+            3 => (prop::bool::weighted(0.3), any::<bool>(), any::<bool>()).prop_map(
+                |(retries, changes_metadata, is_direct)| Step::BackUp { retries, changes_metadata, is_direct }
+            ),
             2 => any::<Index>().prop_map(Step::Delete),
             1 => any::<bool>().prop_map(|is_running| Step::Maintain { is_running }),
         ];
@@ -125,33 +116,44 @@ mod properties {
             ..ProptestConfig::default()
         };
 
-        // A backup has four writing processes.
-        proptest!(config, |(steps in prop::collection::vec((step, 1..6_u8), steps))| {
-            let fixture = with_metadata(Fixture::with(EngineKind::Kopia));
-            take(&fixture, live(&fixture, "first"));
-            let mut state = State::of(&fixture);
+        // A backup through kopia's server writes about ten times.
+        proptest!(config, |(steps in prop::collection::vec((step, 1..14_u8), steps))| {
+            let (mut bucket, proxy) = Bucket::for_all_runs();
+            bucket.fixture = with_metadata(bucket.fixture);
+            let fixture = &bucket.fixture;
+            take(fixture, live(fixture, "first"));
+            let mut state = State::of(fixture);
             let mut uid = 0;
 
-            for (step, last_process) in steps {
+            for (step, last_write) in steps {
                 let operation = match step {
-                    Step::BackUp { retries } => {
+                    Step::BackUp { retries, changes_metadata, is_direct } => {
                         uid += u32::from(!retries);
-                        live(&fixture, &uid.to_string())
+                        if changes_metadata {
+                            change_metadata(fixture);
+                        }
+                        let backup = live(fixture, &uid.to_string());
+                        if is_direct { backup } else { through_server(backup) }
                     }
                     Step::Delete(_) if state.backups.is_empty() => continue,
                     Step::Delete(index) => batch(vec![index.get(&state.backups).clone()]),
                     Step::Maintain { is_running } => maintain(is_running),
                 };
-                run_until(&fixture, operation, last_process);
-                state = State::of(&fixture);
+                let mut writes = 0;
+                let has_succeeded = proxy.kill_at(fixture.command(&fixture.spec(operation)), move |request| {
+                    writes += u8::from(request.starts_with("PUT") || request.starts_with("DELETE"));
+                    writes == last_write
+                });
+                prop_assert_ne!(has_succeeded, Some(false));
+                state = State::of(fixture);
                 prop_assert!(state.needed.is_subset(&state.stored));
             }
 
-            let last = take(&fixture, live(&fixture, "last"));
+            let last = take(fixture, live(fixture, "last"));
             succeeded(fixture.run(maintain(false)));
-            let state = State::of(&fixture);
+            let state = State::of(fixture);
             prop_assert_eq!(state.needed, state.stored);
-            assert_exact(&fixture, &last);
+            assert_exact(fixture, &last);
         });
     }
 
@@ -187,22 +189,16 @@ fn metadata_is_deleted_with_its_last_backup_and_never_during_its_backup() {
     delete(&second);
     assert_eq!(stored(), 0);
 
-    run_until(&fixture, live(&fixture, "interrupted"), 1);
+    // Through kopia's server, the metadata is committed just before its backup.
+    let interrupted = take(&fixture, live(&fixture, "interrupted"));
+    kopia(
+        &fixture,
+        &["snapshot", "delete", "--delete", &interrupted.snapshot_id],
+    );
     succeeded(fixture.run(maintain(true)));
     assert_eq!(stored(), 1);
     succeeded(fixture.run(maintain(false)));
     assert_eq!(stored(), 0);
-}
-
-/// Adds or removes pins, which act as tags, on the backup with this Snapshot UID.
-fn change_pins(fixture: &Fixture, uid: &str, flag: &str, pins: &[String]) {
-    let mut all = manifests(fixture).into_iter();
-    let backup = all.find(|manifest| manifest["tags"]["tag:holdfast-snapshot"] == uid);
-    let backup = backup.unwrap();
-    let flags: Vec<_> = pins.iter().map(|pin| format!("{flag}={pin}")).collect();
-    let mut arguments = vec!["snapshot", "pin", backup["id"].as_str().unwrap()];
-    arguments.extend(flags.iter().map(String::as_str));
-    kopia(fixture, &arguments);
 }
 
 /// Ways in which a newer version could name the only metadata in the repository: in another syntax, field or tag.
@@ -251,8 +247,8 @@ fn deletion_keeps_metadata_that_an_unreadable_tag_may_name() {
         ..member(&older)
     };
     succeeded(fixture.run(batch(vec![member])));
-    assert_eq!(metadata_snapshots(&fixture).len(), 1);
-    assert_eq!(manifests(&fixture).len(), 2);
+    assert_eq!(metadata_snapshots(&fixture).len(), 2);
+    assert_eq!(manifests(&fixture).len(), 3);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests that a backup has the files that changed without a new size or time, and those that were replaced while it ran.
 
-use crate::kopia::{connect, manifests};
-use crate::kopia_commands::run_and_record;
+use crate::kopia::{change_pins, connect, manifests, tags_of};
+use crate::races::{before_reading, change_before_reading, through_server};
 use crate::replication::replicate;
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run, batch, member, on_both_engines, source};
@@ -38,14 +38,14 @@ fn item(fixture: &Fixture, uid: &str, safety: bool) -> BackupItem {
     }
 }
 
-/// Runs the shell commands `first` before each kopia process.
+/// Runs the shell commands `first` before each kopia process. With any, the backup writes through kopia's server.
 fn run(fixture: &Fixture, item: BackupItem, first: &str) -> Run {
     // A change within a clock tick of the backup's start is compared by the next backup too.
     std::thread::sleep(Duration::from_millis(60));
     let operation = Operation::Backup { items: vec![item] };
     let run = match first {
         "" => fixture.run(operation),
-        script => fixture.run_wrapped(script, operation),
+        script => fixture.run_wrapped(script, through_server(operation)),
     };
     assert_eq!(run.code, Some(0), "{}", run.message);
     run
@@ -196,11 +196,6 @@ fn large_volume_with_new_ctimes_is_read_only_around_a_rollback(fixture: &Fixture
 #[test]
 #[ignore = "needs kopia"]
 fn change_that_a_postponed_comparison_skipped_is_backed_up_after_a_week() {
-    // Makes the new backup record that the last full read was long ago.
-    const WEEK_PASSES: &str = r#"for argument; do
-        shift
-        set -- "$@" "$(printf %s "$argument" | sed 's/"readAll":"..../"readAll":"2001/')"
-    done"#;
     let fixture = &Fixture::with(EngineKind::Kopia);
     enlarge(fixture);
     write(fixture, "song", "old");
@@ -208,27 +203,34 @@ fn change_that_a_postponed_comparison_skipped_is_backed_up_after_a_week() {
 
     write(fixture, "song", "new");
     touch_all(fixture);
-    for (uid, script) in [("postponed", ""), ("idle", WEEK_PASSES)] {
-        let run = run(fixture, item(fixture, uid, false), script);
-        assert_eq!(run.taken()[0].files_unchanged, 4, "{uid}: {}", run.stderr);
+    // Makes a backup record that the last full read was long ago.
+    let pass_a_week = |backup: &Run| {
+        let taken = &backup.taken()[0];
+        let tags = tags_of(fixture, &taken.snapshot_id);
+        let record = tags.iter().find_map(|tag| tag.strip_prefix("holdfast-changes:"));
+        let mut record: serde_json::Value = serde_json::from_str(record.unwrap()).unwrap();
+        record["readAll"] = "2001-01-01T00:00:00Z".into();
+        change_pins(
+            fixture,
+            &taken.uid,
+            "--add",
+            &[format!("holdfast-changes:{record}")],
+        );
+    };
+    connect(fixture);
+    let runs = ["postponed", "idle"].map(|uid| back_up(fixture, uid));
+    for run in &runs {
+        assert_eq!(run.taken()[0].files_unchanged, 4, "{}", run.stderr);
     }
+    pass_a_week(&runs[1]);
 
-    let weekly = run(fixture, item(fixture, "weekly", false), WEEK_PASSES);
+    let weekly = back_up(fixture, "weekly");
     assert_eq!(restored(fixture, &weekly, "song"), "new");
+    pass_a_week(&weekly);
     assert_eq!(
         back_up(fixture, "nothing-postponed").taken()[0].files_unchanged,
         4
     );
-}
-
-/// A script that runs `before` and `after` around each `snapshot create`, in the source directory.
-fn around_create(fixture: &Fixture, before: &str, after: &str) -> String {
-    let source = fixture.path("source").display().to_string();
-    format!(
-        r#"case "$*" in *--parallel*) ;; *'snapshot create'*)
-            (cd '{source}'; {before}); "$0" "$@" --parallel=1; status=$?; (cd '{source}'; {after}); exit $status
-        esac"#
-    )
 }
 
 #[test]
@@ -238,16 +240,20 @@ fn edit_during_the_previous_backup_is_backed_up() {
     write(fixture, "song", "old");
     back_up(fixture, "first");
 
-    // The edit follows the scan, and precedes the start that kopia records.
-    let edit = around_create(fixture, "printf new > song; touch -d @1000000 song", ":");
+    // The edit follows the comparison of the changed files.
+    let edit = before_reading(fixture, "printf new > source/song; touch -d @1000000 source/song");
     run(fixture, item(fixture, "during", false), &edit);
     assert_eq!(restored(fixture, &back_up(fixture, "next"), "song"), "new");
 }
 
-/// A script after which kopia has not seen `sub/b`, in its first `attempts`.
+/// A script with which the first `attempts` do not find `sub/b`, although that path exists before and after them. They lose
+/// it in the directory that they have open, and a copy takes the directory's place.
 fn hiding(fixture: &Fixture, attempts: usize) -> String {
-    let hide = format!("echo >> ../attempts; [ $(wc -l < ../attempts) -gt {attempts} ] || mv sub/b ..");
-    around_create(fixture, &hide, "[ ! -e ../b ] || mv ../b sub")
+    let hide = "old=old-$(wc -l < attempts); mv source $old && cp -a $old source && rm $old/sub/b";
+    before_reading(
+        fixture,
+        &format!("echo >> attempts; [ $(wc -l < attempts) -gt {attempts} ] || {{ {hide}; }}"),
+    )
 }
 
 #[test]
@@ -275,9 +281,11 @@ fn replaced_attempt_in_the_copy_stops_no_replication() {
     for is_pruned in [false, true] {
         let fixture = &Fixture::with(EngineKind::Kopia);
         // The attempts start in different seconds, so that the key of one does not name the other.
-        let copy_or_hide = "if [ -e ../attempts ]; then cp -a ../repository ../copy; sleep 1; \
-                            else touch ../attempts; mv sub/b ..; fi";
-        let script = around_create(fixture, copy_or_hide, "[ ! -e ../b ] || mv ../b sub");
+        let copy = before_reading(
+            fixture,
+            "if [ -e attempts ]; then cp -a repository copy; else sleep 1; fi",
+        );
+        let script = format!("{copy}\n{}", hiding(fixture, 1));
         let taken = run(fixture, item(fixture, "uid", false), &script)
             .taken()
             .remove(0);
@@ -313,9 +321,7 @@ fn backup_that_lacks_a_file_three_times_is_partial() {
 #[ignore = "slow, needs kopia"]
 fn first_attempt_is_kept_as_partial_if_the_repetition_fails() {
     let fixture = &Fixture::with(EngineKind::Kopia);
-    let attempts = fixture.path("attempts").display().to_string();
-    let fail =
-        format!(r#"case "$*" in *--parallel*) ;; *'snapshot create'*) [ -e '{attempts}' ] && exit 1; esac"#);
+    let fail = before_reading(fixture, "[ ! -e attempts ]");
     let script = format!("{fail}\n{}", hiding(fixture, 1));
 
     let partial = run(fixture, item(fixture, "uid", false), &script);
@@ -331,12 +337,13 @@ fn first_attempt_is_kept_as_partial_if_the_repetition_fails() {
 fn deleted_file_is_not_missing() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     let items = vec![item(fixture, "uid", false)];
-    let delete = r#"case "$*" in *'snapshot create'*) rm 'SOURCE/sub/b'; esac"#
-        .replace("SOURCE", &fixture.path("source").display().to_string());
+    let run = change_before_reading(fixture, "rm source/sub/b", Operation::Backup { items });
 
-    let (run, commands) = run_and_record(fixture, &delete, Operation::Backup { items });
-    assert_eq!(run.taken()[0].files_failed, 0);
-    assert_eq!(commands.matches("snapshot create").count(), 1, "{commands}");
+    let taken = &run.taken()[0];
+    assert_eq!(
+        (taken.files_failed, taken.size_bytes, run.repeats()),
+        (0, 1000, 0)
+    );
 }
 
 fn volume_whose_files_are_being_replaced_is_backed_up(fixture: &Fixture) {
