@@ -1,10 +1,17 @@
 //! Runs the conformance suite, failure cases and replication on the backends that only Kopia supports, each against a
 //! real server or its emulator. Requires kopia and the servers in `PATH`: run `cargo xtask test --only backends`.
 
+mod direct;
+mod gateway;
+mod s3_uploads;
 mod servers;
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use crate::repository_ext::RepositoryExt as _;
+use direct::{
+    backups_and_restores_need_no_kopia, failed_upload_has_its_class_and_no_secret,
+    invalid_listing_leaves_the_restore_to_kopia,
+};
 use holdfast_engine::kopia::{BlobTimes, Replica};
 use holdfast_engine::outage::Timeouts;
 use holdfast_engine::{
@@ -272,18 +279,36 @@ fn restore_outlasts_dropped_sftp_connections() {
 }
 
 macro_rules! backends {
-    ($($backend:ident),+) => {$(
-        mod $backend {
-            backends!(@$backend: conforms, failures_never_look_empty, replicates_in_both_directions);
-        }
-    )+};
-    (@$backend:ident: $($test:ident),+) => {$(
+    ($($cloud:ident at $host:literal),+; $($backend:ident),+) => {
+        $(mod $cloud {
+            backends!(
+                @$cloud, |test: fn()| super::gateway::impersonating($host, test);
+                conforms,
+                failures_never_look_empty,
+                replicates_in_both_directions,
+                backups_and_restores_need_no_kopia,
+                invalid_listing_leaves_the_restore_to_kopia,
+                failed_upload_has_its_class_and_no_secret
+            );
+        })+
+        $(mod $backend {
+            backends!(@$backend, |test: fn()| test(); conforms, failures_never_look_empty, replicates_in_both_directions);
+        })+
+    };
+    (@$backend:ident, $run:expr; $($test:ident),+) => {$(
         #[test]
         #[ignore = "needs kopia, storage-servers"]
         fn $test() {
-            super::$test(&mut super::servers::$backend());
+            let run: fn(fn()) = $run;
+            run(|| super::$test(&mut super::servers::$backend()));
         }
     )+};
 }
 
-backends!(azure_key, azure_sas, gcs, sftp, web_dav);
+backends!(
+    azure_key at "acct.blob.core.windows.net",
+    azure_sas at "acct.blob.core.windows.net",
+    gcs at "storage.googleapis.com";
+    sftp,
+    web_dav
+);

@@ -1,5 +1,6 @@
 //! Starts the servers of the backends on the loopback interface.
 
+use super::gateway::Gateway;
 use crate::network;
 use holdfast_devcluster::sh;
 use holdfast_engine::Location;
@@ -59,6 +60,10 @@ impl Server {
         assert!(!text.contains(&self.secret), "{text}");
     }
 
+    pub fn gateway(&self) -> &Gateway {
+        self.host.gateway.as_ref().unwrap()
+    }
+
     pub fn stop(&mut self) {
         self.host.stop();
     }
@@ -70,6 +75,7 @@ struct Host {
     kopia: PathBuf,
     address: SocketAddr,
     process: Option<Child>,
+    gateway: Option<Gateway>,
     directory: TempDir,
 }
 
@@ -88,6 +94,7 @@ impl Host {
             kopia,
             address: TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap(),
             process: None,
+            gateway: None,
             directory: tempfile::tempdir().unwrap(),
         }
     }
@@ -138,22 +145,13 @@ impl Host {
         assert!(response.starts_with("HTTP/1.1 20"), "{target}: {response}");
     }
 
-    /// An engine whose kopia records its arguments, and reaches this server as `https://NAME` if a name is given.
-    fn kopia(&self, name: Option<&str>) -> Kopia {
-        let mut script = format!(
-            "#!/bin/sh\necho \"$*\" >> '{}'\n",
-            self.path("arguments").display()
+    /// An engine whose kopia records its arguments.
+    fn kopia(&self) -> Kopia {
+        let script = format!(
+            "#!/bin/sh\necho \"$*\" >> '{}'\nexec '{}' \"$@\"\n",
+            self.path("arguments").display(),
+            self.kopia.display()
         );
-        if let Some(name) = name {
-            let (proxy, certificate) = network::impersonate(name, self.address);
-            let ca = self.path("ca.pem");
-            fs::write(&ca, certificate).unwrap();
-            script += &format!(
-                "export HTTPS_PROXY={proxy} SSL_CERT_FILE='{}' NO_PROXY= no_proxy=\n",
-                ca.display()
-            );
-        }
-        script += &format!("exec '{}' \"$@\"\n", self.kopia.display());
         // Written by a child process to avoid ETXTBSY when another test thread forks.
         self.shell("printf %s \"$1\" > kopia && chmod 755 kopia", Path::new(&script));
         Kopia {
@@ -203,6 +201,7 @@ fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Serve
         .args(["--blobPort", &host.address.port().to_string()])
         .env("AZURITE_ACCOUNTS", format!("acct:{AZURE_KEY}"));
     host.start(&mut command);
+    host.gateway = Some(Gateway::start(host.address));
     host.request(&format!("PUT /acct/backups?restype=container&{AZURE_SAS}"), "");
     let access = |container: &str, name: &str| BackendAccess::Azure {
         account: "acct".to_owned(),
@@ -210,7 +209,7 @@ fn azure(key: &'static str, value: String, wrong: String, secret: &str) -> Serve
         prefix: format!("{name}/"),
     };
     Server {
-        kopia: host.kopia(Some("acct.blob.core.windows.net")),
+        kopia: host.kopia(),
         access: Box::new(move |name| access("backups", name)),
         missing: access("mistyped", "main"),
         keys: vec![(key, value)],
@@ -235,6 +234,7 @@ pub fn gcs() -> Server {
             "https://storage.googleapis.com",
         ]);
     host.start(&mut command);
+    host.gateway = Some(Gateway::start(host.address));
     host.request("POST /storage/v1/b?project=test", r#"{"name":"backups"}"#);
     let tokens = network::http(|request| {
         if request.starts_with("POST /valid ") {
@@ -262,7 +262,7 @@ pub fn gcs() -> Server {
         prefix: format!("{name}/"),
     };
     Server {
-        kopia: host.kopia(Some("storage.googleapis.com")),
+        kopia: host.kopia(),
         access: Box::new(move |name| access("backups", name)),
         missing: access("mistyped", "main"),
         keys: keys("valid"),
@@ -346,7 +346,7 @@ fn sftp_server(host: Host, user: String, root: PathBuf) -> Server {
         path: path.display().to_string(),
     };
     Server {
-        kopia: host.kopia(None),
+        kopia: host.kopia(),
         missing: access(Path::new("/mistyped/main")),
         access: Box::new(move |name| access(&root.join(name))),
         keys: keys("user", "host.pub"),
@@ -381,7 +381,7 @@ pub fn web_dav() -> Server {
         ]
     };
     Server {
-        kopia: host.kopia(None),
+        kopia: host.kopia(),
         access: Box::new(move |name| {
             fs::create_dir_all(root.join(name)).unwrap();
             access(name)
