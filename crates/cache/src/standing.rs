@@ -96,9 +96,14 @@ impl SnapshotView {
             return Grade::Unusable;
         }
 
+        grade(has_restarted, self.is_safety_backup(), self.is_partial())
+    }
+
+    /// Whether the backup skipped unreadable files. Its [grade](Self::grade) may be lower for another reason.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
         let compatible = conditions::get(self.conditions(), conditions::SECURITY_CONTEXT_COMPATIBLE);
-        let is_partial = compatible.is_some_and(|condition| condition.status == "False");
-        grade(has_restarted, self.is_safety_backup(), is_partial)
+        compatible.is_some_and(|condition| condition.status == "False")
     }
 
     /// The [`Standing::place`].

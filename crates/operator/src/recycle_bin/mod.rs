@@ -20,7 +20,7 @@ use holdfast_api::audit::DeletedBy;
 use holdfast_api::bin::{BinnedSnapshot, Cause, DeletedSnapshotSpec};
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::deletion::PrunedBy;
-use holdfast_core::history::{Grade, Place};
+use holdfast_core::history::Place;
 use holdfast_core::recycle_bin::{Class, expiry, shared_expiry};
 use jiff::{SignedDuration, Timestamp};
 use kube::core::ObjectMeta;
@@ -101,7 +101,7 @@ fn entry(
         pin: view.spec.pin,
         pinned: status.pinned == Some(true),
         pinned_by_operator: status.pin.as_ref().is_some_and(|pin| pin.set_by_operator),
-        partial: view.grade() == Grade::Partial,
+        partial: view.is_partial(),
         safety_backup: view.is_safety_backup(),
         restarted_pod: view.restarted_pod().map(str::to_owned),
         vanished: view.place() == Place::Vanished,

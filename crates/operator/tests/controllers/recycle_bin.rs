@@ -724,6 +724,35 @@ async fn safety_backup_replaces_no_last_snapshot_and_is_undeleted_as_one() {
 }
 
 #[tokio::test]
+async fn safety_or_restarted_backup_that_skipped_files_is_undeleted_as_partial() {
+    let kind = "SecurityContextCompatible";
+    let mut bin = Bin::new(1, 10).await;
+    for name in ["safety", "restarted"] {
+        bin.backup(name, 0);
+        bin.fixture.server.edit(&snapshot_path(name), |s| {
+            s["status"]["conditions"] = json!([{
+                "type": kind,
+                "status": "False",
+                "reason": "SnapshotIncompleteUnreadableEntries",
+                "message": "",
+                "lastTransitionTime": bin.now,
+            }]);
+            if name == "safety" {
+                s["metadata"]["annotations"][names::SAFETY_BACKUP] = json!("true");
+            } else {
+                s["status"]["phase"] = json!("Failed");
+                s["status"]["hooks"] = json!({ "restartedPod": "db" });
+            }
+        });
+        bin.delete(&[name]).await;
+        assert_eq!(bin.entry(name).1["spec"]["snapshot"]["partial"], true, "{name}");
+        bin.request(name, names::UNDELETE).await;
+        let (status, ..) = bin.fixture.condition(&bin.snapshot(name), kind);
+        assert_eq!(status, "False", "{name}");
+    }
+}
+
+#[tokio::test]
 async fn backup_whose_application_restarted_is_undeleted_as_failed() {
     let mut bin = Bin::new(1, 10).await;
     bin.backup("restarted", 0);
