@@ -4,7 +4,6 @@ use super::bucket;
 use crate::conformance::password;
 use crate::fake::{self, FakeKopia, recorded};
 use crate::network::http;
-use crate::repository_ext::RepositoryExt as _;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, EngineError, Location};
 use serde::Deserialize;
@@ -17,7 +16,7 @@ struct Recording {
     remedy: String,
     /// The status and the body with which the server answered an upload, if the request reached it.
     response: Option<(u16, String)>,
-    /// The kopia command that failed, such as `snapshot create`.
+    /// The kopia command that failed, such as `repository connect`. Empty if none ran.
     command: String,
     kopia: fake::Response,
 }
@@ -68,21 +67,23 @@ fn restic_explains_each_mistake() {
 
 #[test]
 fn kopia_explains_each_mistake() {
-    for recording in recordings() {
+    for recording in recordings().filter(|recording| !recording.command.is_empty()) {
         let fake = FakeKopia::new();
-        fake.responses(
-            &recording.command.replace(' ', "-"),
-            std::slice::from_ref(&recording.kopia),
-        );
-        fake.responses("snapshot-delete", &[recorded("delete one absent id")]);
+        // Every command reports a refused upload in the same way.
+        let command = recording.command.replace("snapshot create", "snapshot delete");
+        fake.responses(&command.replace(' ', "-"), std::slice::from_ref(&recording.kopia));
+        fake.responses("snapshot-list", &[recorded("list")]);
 
         let at = recording.serve();
         let opened = match recording.command.as_str() {
             "repository create" => fake.engine().initialize(&at, &password()),
             _ => fake.engine().open(&at, &password()),
         };
-        let backup = opened.and_then(|mut repository| repository.back_up(&[fake.request()], &mut |_, _| {}));
+        let deletion = opened.and_then(|repository| {
+            let listing = repository.list()?;
+            repository.delete(std::slice::from_ref(&listing.snapshots[0].id))
+        });
 
-        recording.assert_explains(&backup.unwrap_err());
+        recording.assert_explains(&deletion.unwrap_err());
     }
 }
