@@ -151,11 +151,13 @@ pub fn facts<'a>(
         .and_then(|pvc| pvc.unfinished_restore.clone())
         .filter(|restore| intact_at.is_none_or(|intact_at| intact_at <= restore.time));
 
-    // Retention prunes no backup that a loss needs. A status names a deleted backup by its Snapshot.
+    // A backup that a user deleted can reveal a loss. A pruned one is left out, because retention keeps the last backup
+    // before each loss.
     let listed = others.into_iter().filter(|(backup, view)| {
         matches!(backup.standing.place, Place::Terminating | Place::Deleted)
             && view.annotation(names::PRUNED_BY).is_none()
     });
+    // Users know a backup by the name of its Snapshot, so a status shows that instead of the name of its bin entry.
     let binned = binned
         .into_iter()
         .filter(|entry| !entry.was_pruned())

@@ -1,6 +1,6 @@
 //! Converts PVCs and Snapshots to the inputs of [`holdfast_core::history`] (`docs/design/history.md`).
 //!
-//! This module defines, for the operator and the plugin, whose a Snapshot is.
+//! This module defines, for the operator and the plugin, which PVC and policy a Snapshot belongs to.
 
 mod live;
 

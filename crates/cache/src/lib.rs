@@ -94,7 +94,7 @@ impl CachedNamespace {
     #[must_use]
     pub fn of(view: Option<&NamespaceView>) -> Self {
         match view {
-            Some(view) if view.terminating => Self::Terminating,
+            Some(view) if view.deleted_at.is_some() => Self::Terminating,
             Some(_) => Self::Live,
             None => Self::Absent,
         }

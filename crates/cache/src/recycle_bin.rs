@@ -155,7 +155,8 @@ impl Index {
         self.touch(unique_id, &SourceKey { namespace, source })
     }
 
-    /// Marks the sources of `entries` as changed, and returns the unique IDs of their repositories.
+    /// Makes the next review of the bin read the sources of `entries` again, by giving each a new version. Returns the
+    /// unique IDs of their repositories, whose bins the caller must requeue.
     pub(crate) fn touch_all(&mut self, entries: Vec<Stored<DeletedSnapshot>>) -> BTreeSet<RepositoryId> {
         let mut unique_ids = BTreeSet::new();
         for stored in entries {

@@ -126,9 +126,7 @@ pub struct PvcView {
 /// The cached fields of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamespaceView {
-    /// The namespace has a deletion timestamp.
-    pub terminating: bool,
-    /// The deletion timestamp.
+    /// The deletion timestamp, which only a terminating namespace has.
     pub deleted_at: Option<Timestamp>,
     pub labels: BTreeMap<String, String>,
     /// The namespace has the annotation that allows root movers.
@@ -140,7 +138,6 @@ impl NamespaceView {
     #[must_use]
     pub fn of(metadata: &ObjectMeta) -> Self {
         Self {
-            terminating: metadata.deletion_timestamp.is_some(),
             deleted_at: metadata.deletion_timestamp.as_ref().map(|time| time.0),
             labels: metadata.labels.clone().unwrap_or_default(),
             allows_root: metadata

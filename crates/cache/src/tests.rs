@@ -383,7 +383,6 @@ fn namespace_label_change_requeues_the_policies_of_that_namespace() {
     let requeues_policy = |namespace: &str, backup: &str| {
         let view = NamespaceView {
             allows_root: false,
-            terminating: false,
             deleted_at: None,
             labels: BTreeMap::from([("backup".to_owned(), backup.to_owned())]),
         };

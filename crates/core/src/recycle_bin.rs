@@ -56,7 +56,8 @@ pub enum Hold {
 pub enum Need {
     /// It is the last backup before an open loss.
     Lost,
-    /// A user has done without its data, so a backup that lacks the data can replace it.
+    /// A user has agreed that the PVC may lack its data, for example by accepting a loss. So even a much smaller backup,
+    /// or one of a re-created PVC, can replace it.
     GivenUp,
     #[default]
     Unknown,
@@ -314,7 +315,8 @@ fn unreplaced(entries: &[Entry], kept: &[Backup]) -> Vec<usize> {
     let mut found: Vec<usize> = Vec::new();
     for (index, entry) in best_first {
         let is_as_good = |other: &Backup| other.standing.replaces(entry.backup.standing);
-        // Otherwise sizes do not matter, because a volume that shrinks slowly has lost nothing.
+        // Only an entry that was the source's last good backup needs a replacement that still has its data. Asking that
+        // of every entry would hold the old backups of a volume that shrinks slowly, although it has lost nothing.
         let was_last = entry.hold == Some(Hold::LastSnapshot) || !kept.iter().any(is_as_good);
         let guards_data = was_last && entry.need != Need::GivenUp;
 

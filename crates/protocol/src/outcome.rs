@@ -144,7 +144,8 @@ pub enum OperationResult {
         /// Time until which this run locked all data. Absent unless an extension was requested and succeeded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         protected_until: Option<Timestamp>,
-        /// The object lock mode and period in seconds that a repository in S3 stores. Absent if it locks nothing.
+        /// The repository's S3 Object Lock settings: the mode, such as `COMPLIANCE`, and for how many seconds each blob
+        /// is locked. Absent if the repository locks nothing.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         blob_retention: Option<(String, u64)>,
         /// Number of active kopia index blobs, if known.

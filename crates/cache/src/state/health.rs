@@ -70,7 +70,8 @@ impl State {
         }
     }
 
-    /// A backup in the recycle bin can be the only sign of a loss.
+    /// Requeues the policies and the repository that report the health of the PVC whose backup `entry` is. Health
+    /// depends on the recycle bin, because a deleted backup can be the only sign that the PVC has lost data.
     pub(super) fn entry_health_changed(&mut self, entry: &DeletedSnapshot, dirty: &mut BTreeSet<Dirty>) {
         if let Some(pvc) = deleted_from(entry)
             && let Some(repository) = keys::resolve(entry.repository(), &pvc.namespace)

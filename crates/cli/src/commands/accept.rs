@@ -499,8 +499,8 @@ async fn describe_remains(connection: &Connection, before: &Observed) -> Result<
         Index::new(&before.inventory),
         ObjectName::new::<PersistentVolumeClaim>(Some(&now.key.namespace), &now.key.name),
     );
-    let mut best = before.health.iter().filter_map(|health| health.best_backup());
-    if let Some(deletion) = best.find_map(|backup| index.deletion_of(&pvc, &backup.snapshot)) {
+    let best = || before.health.iter().filter_map(|health| health.best_backup());
+    if let Some(deletion) = best().find_map(|backup| index.deletion_of(&pvc, &backup.snapshot)) {
         let undelete = deletion.undelete_command();
         return Ok(text
             + &format!(
@@ -509,8 +509,7 @@ async fn describe_remains(connection: &Connection, before: &Observed) -> Result<
     }
 
     // Retention exempts the last backup before an accepted loss.
-    let exempt = before.health.iter().filter_map(|health| health.best_backup());
-    if let Some(last) = exempt.max_by_key(|backup| backup.start_time)
+    if let Some(last) = best().max_by_key(|backup| backup.start_time)
         && let Some(backup) = now.backups().find(|backup| backup.name_any() == last.snapshot)
         && let Some(policy) = now
             .inventory

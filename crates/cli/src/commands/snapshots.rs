@@ -289,13 +289,14 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
         // Its name is long, so the usual phase is left out.
         state = format!("{state},SafetyBackup").replace("Succeeded,", "");
     }
-    if standing(snapshot).place == Place::Deleted {
+    let standing = standing(snapshot);
+    if standing.place == Place::Deleted {
         state.push_str(",Deleted");
     }
     if is_incomplete(snapshot) {
         state.push_str(",Incomplete");
     }
-    if standing(snapshot).grade == Grade::Restarted {
+    if standing.grade == Grade::Restarted {
         state.push_str(",Inconsistent");
     }
     if changed_database(snapshot).is_some() {

@@ -516,8 +516,8 @@ fn backup_state(snapshot: &Snapshot, deletion: &Deletion) -> String {
 /// `policy` is that of the page.
 fn backup_row(data: &Data, snapshot: &Snapshot, policy: Option<&str>) -> Value {
     let status = snapshot.status.as_ref();
-    let usable = snapshots::is_available(snapshot);
     let deletion = Deletion::of_snapshot(snapshot);
+    let usable = deletion.standing.is_available_as(Grade::Safety);
     let is_deleted = snapshot.metadata.deletion_timestamp.is_some();
     let kept_until = safety_until(&snapshot.into(), clock::now());
 

@@ -23,7 +23,7 @@ pub fn timeline(good: &[Timestamp], kept: &[Timestamp], failed: &[Timestamp], no
             "date": start.strftime("%Y-%m-%d").to_string(),
             "good": count_on(day, good),
             "kept": count_on(day, kept),
-        "failed": count_on(day, failed),
+            "failed": count_on(day, failed),
         })
     });
     Value::Array(days.collect())

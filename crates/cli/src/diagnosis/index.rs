@@ -34,7 +34,8 @@ pub struct Index<'a> {
     pub unpopulated: BTreeMap<ObjectName, String>,
     /// The Restore that has yet to create or fill each PVC. A volume populator may not exist.
     pub awaited_restores: BTreeMap<ObjectName, ObjectName>,
-    pvcs: BTreeMap<ObjectName, &'a PersistentVolumeClaim>,
+    /// The PVCs that exist.
+    pub pvcs: BTreeMap<ObjectName, &'a PersistentVolumeClaim>,
     /// The Snapshots of each PVC.
     backups: BTreeMap<ObjectName, Vec<&'a Snapshot>>,
     /// The entries that each PVC has in the recycle bin.

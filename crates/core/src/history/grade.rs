@@ -5,7 +5,7 @@
 use super::{Backup, Provenance};
 use jiff::{SignedDuration, Timestamp};
 
-/// How much clocks normally differ at most.
+/// The largest difference between two machines' clocks that counts as normal.
 const MAX_SKEW: SignedDuration = SignedDuration::from_mins(10);
 
 /// What a backup has stored. A backup never takes the place of one with a higher grade.
@@ -89,8 +89,10 @@ impl Standing {
         }
     }
 
-    /// Whether this backup is in no respect worse than `other`. A partial and a doubtful backup replace neither, because
-    /// each may have what the other lacks.
+    /// Whether this backup can stand in for `other`, because it is in no respect worse.
+    ///
+    /// A partial backup does not replace a complete one that has a [`Flaw`], because it lacks files. Nor does the
+    /// flawed one replace it, because the files that it has may be the only sound copies.
     #[must_use]
     pub fn replaces(self, other: Self) -> bool {
         self.rank() >= other.rank()
@@ -106,7 +108,7 @@ impl Standing {
     }
 }
 
-/// Whether `time` is later than `now` by more than clocks normally differ.
+/// Whether `time` is so far ahead of `now` that the clock which recorded it must have been wrong.
 #[must_use]
 pub fn is_future(time: Timestamp, now: Timestamp) -> bool {
     time.duration_since(now) >= MAX_SKEW

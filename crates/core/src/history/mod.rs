@@ -46,7 +46,8 @@ pub struct Backup {
     pub provenance: Option<Provenance>,
     /// The operator has accepted by itself that the PVC's data is lost after this backup, as after a scale-in.
     pub is_loss_expected: bool,
-    /// A misdated backup has the time from which it counts in place of its own times.
+    /// How good the backup is, and where it is. If it is [misdated](Flaw::Misdated), the times above are not the ones
+    /// that it records, but the time at which Holdfast first saw it.
     pub standing: Standing,
 }
 
@@ -175,15 +176,10 @@ pub struct History {
 impl History {
     /// Evaluates the facts at `now`.
     #[must_use]
-    pub fn new(facts: Facts, now: Timestamp) -> Self {
+    pub fn new(mut facts: Facts, now: Timestamp) -> Self {
         let with_deleted = (!facts.deleted.is_empty()).then(|| Self::of_all(facts.clone(), now));
-        let available = Self::of_all(
-            Facts {
-                deleted: Vec::new(),
-                ..facts
-            },
-            now,
-        );
+        facts.deleted.clear();
+        let available = Self::of_all(facts, now);
 
         let is_known = |loss: &Loss| available.losses.iter().any(|it| it.backup.id == loss.backup.id);
         with_deleted
@@ -191,6 +187,7 @@ impl History {
             .unwrap_or(available)
     }
 
+    /// Evaluates the facts as if the deleted backups were available.
     fn of_all(facts: Facts, now: Timestamp) -> Self {
         let Facts {
             volume,
@@ -201,7 +198,6 @@ impl History {
         } = facts;
 
         backups.extend(deleted);
-
         backups.sort_by(|a, b| (a.started_at, &a.id).cmp(&(b.started_at, &b.id)));
         let related = separate_foreign(&mut backups, volume.as_ref());
         let mut given_up = GivenUp::collect(&related, volume.as_ref(), accepted_before);
@@ -313,7 +309,8 @@ impl History {
             .rfind(|backup| backup.started_at == restored.backup_started_at)
     }
 
-    /// Whether a user has done without the data of `backup`, which need not be among the [backups](Self::backups).
+    /// Whether a user has agreed that the PVC may lack the data of `backup`: by accepting a loss or every drop in size,
+    /// or by restoring over that data. `backup` need not be among the [backups](Self::backups).
     #[must_use]
     pub fn is_given_up(&self, backup: &Backup) -> bool {
         let replaced_at = backup

@@ -3,8 +3,10 @@
 //!
 //! Each rule keeps the newest snapshot of the N newest periods *that have one*, so an outage does not empty
 //! the history. The union of all rules is kept. Periods are UTC hours, days, ISO weeks, months and years, by
-//! snapshot end time. The rules are applied again without each lower grade, so that no snapshot
-//! displaces one of a higher grade. Within a period, a good snapshot goes before a newer doubtful one.
+//! snapshot end time. Within a period, a good snapshot goes before a newer doubtful one.
+//!
+//! No snapshot may displace one of a higher grade, so the rules run once for each grade, over the snapshots of at least
+//! that grade. For example, `keepLatest: 3` still keeps three complete backups after a week of partial ones.
 
 use crate::history::Standing;
 use crate::ids::SnapshotId;

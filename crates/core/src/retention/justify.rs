@@ -227,7 +227,6 @@ mod tests {
             id: id.into(),
             group: group.to_owned(),
             ended_at: Timestamp::from_second(n).expect("time"),
-
             ..Completed::default()
         };
         let mut all: Vec<Completed> = (0..400).map(|n| snapshot(n, "big", format!("b{n}"))).collect();

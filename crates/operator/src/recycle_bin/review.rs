@@ -203,13 +203,14 @@ impl Shared {
             let read = ack::read(repository, None, inputs.now);
             // A new acknowledgement counts for the bin only once the repository's status records it.
             let is_recorded = read.in_force.is_some() && read.change == AcknowledgementChange::Keep;
+            let storage = storage_id(view);
             repositories.push(Repository {
                 key: view.key.clone(),
                 generation: view.metadata.generation,
-                storage: storage_id(view),
                 usable: view.status.phase == Some(RepositoryPhase::Ready)
-                    && storage_id(view) == configured_storage_id(view)
+                    && storage == configured_storage_id(view)
                     && batch::stopped(&all, repository, inputs.settings).is_none(),
+                storage,
                 clock: clock(view),
                 acknowledgement: if is_recorded {
                     repository.recorded_acknowledgement.clone()
@@ -590,8 +591,8 @@ impl<'a> SourceReview<'a> {
     /// The staying entries and the kept snapshots, in their orders, as the inputs of the assessment.
     fn convert(&self) -> (Vec<recycle_bin::Entry>, Vec<Backup>) {
         let now = self.inputs.now;
-        let key = |pvc| ObjectKey::new(&self.key.namespace, pvc);
-        let state = |pvc: Option<&str>| self.cache.pvc(&ObjectKey::new(&self.key.namespace, pvc?));
+        let key = |pvc: &str| ObjectKey::new(&self.key.namespace, pvc);
+        let state = |pvc: Option<&str>| self.cache.pvc(&key(pvc?));
         let pvcs: BTreeSet<_> = self
             .staying
             .iter()

@@ -93,7 +93,7 @@ pub struct Connection {
     pub parameters_error: Option<String>,
     /// Set if the Job extended the object locks.
     pub protected_until: Option<Timestamp>,
-    /// The lock mode and period in seconds that the repository stores.
+    /// The repository's S3 Object Lock settings: the mode, and for how many seconds each blob is locked.
     pub blob_retention: Option<(String, u64)>,
     pub index_blobs: Option<u64>,
     pub maintenance_owner: Option<MaintenanceOwner>,

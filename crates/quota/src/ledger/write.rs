@@ -17,8 +17,10 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, PropagationPolicy};
 use std::collections::HashMap;
 
-/// Persists changes in order, stopping at the first error without rolling back. A second write of a record is
-/// conditional on the version that the first one produced.
+/// Persists changes in order, stopping at the first error without rolling back.
+///
+/// Each write is conditional on the record's version. If `writes` changes a record twice, the first write makes the
+/// version in the second one stale, so the second uses the version that the API server returned for the first.
 pub async fn persist(ctx: &QuotaContext, writes: Vec<LedgerWrite>) -> Result<(), Error> {
     let mut written = HashMap::new();
     for mut write in writes {

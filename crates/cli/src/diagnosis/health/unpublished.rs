@@ -16,9 +16,6 @@ use crate::diagnosis::index::Index;
 
 /// The PVCs that have a problem, and that the `published` volumes lack.
 pub fn volumes<'a>(index: &Index<'a>, published: &[Volume<'_>], now: Timestamp) -> Vec<Volume<'a>> {
-    let pvcs = index.inventory.pvcs.iter();
-    let existing: BTreeMap<_, _> = pvcs.map(|pvc| (ObjectName::of(pvc), pvc)).collect();
-
     let mut volumes = Vec::new();
     for (pvc, repository) in possibly_omitted(index, published) {
         let Some(namespace) = &pvc.namespace else {
@@ -28,7 +25,7 @@ pub fn volumes<'a>(index: &Index<'a>, published: &[Volume<'_>], now: Timestamp) 
         let key = ObjectKey::new(namespace, &pvc.name);
         let backups = index.backups_of(&pvc).iter().copied();
         let binned = index.binned.get(&pvc).map_or(&[][..], Vec::as_slice);
-        let mut health = snapshots::health(&key, existing.get(&pvc).copied(), backups, binned, now);
+        let mut health = snapshots::health(&key, index.pvcs.get(&pvc).copied(), backups, binned, now);
 
         // This evaluation cannot tell a running Restore from a failed one. A Restore that exists reports for itself.
         health

@@ -5,4 +5,4 @@ mod matrix;
 mod reapply;
 mod rules;
 mod shrink;
-mod source;
+pub mod source;

@@ -8,6 +8,17 @@ use std::collections::BTreeSet;
 /// How long a routine prune stays in the bin.
 const IN_BIN: SignedDuration = SignedDuration::from_hours(24);
 
+/// Replaces the PVC with an empty one of the same name.
+pub fn recreate(volume: &mut Volume, now: Timestamp) {
+    let id = format!("pvc-{}", now.as_second());
+    volume.created_at = now;
+    volume.provenance = Provenance {
+        pvc_uid: id.clone(),
+        lineage: Some(Lineage { id, began_at: now }),
+        ..Provenance::default()
+    };
+}
+
 #[derive(Debug, Default)]
 pub struct Source {
     pub now: Timestamp,
@@ -37,16 +48,7 @@ impl Source {
     }
 
     pub fn recreate(&mut self) {
-        let id = format!("pvc-{}", self.now.as_second());
-        self.volume.created_at = self.now;
-        self.volume.provenance = Provenance {
-            pvc_uid: id.clone(),
-            lineage: Some(Lineage {
-                id,
-                began_at: self.now,
-            }),
-            ..Provenance::default()
-        };
+        recreate(&mut self.volume, self.now);
     }
 
     pub fn back_up(&mut self, name: &str, bytes: u64) {

@@ -9,7 +9,7 @@ use crate::restore::facts::{NewerBackup, Outcome, RestoreFacts};
 use crate::restore::step::RestoreStep;
 use holdfast_api::restore::OnMissingSnapshot;
 use holdfast_core::command::Command;
-use holdfast_core::history::{Entry, Flaw, Place, PvcHistory};
+use holdfast_core::history::{Entry, Flaw, Grade, Place, PvcHistory};
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{RestoreReason, is_exact_time};
 use holdfast_protocol::restore::OtherSnapshot;
@@ -58,12 +58,12 @@ impl NewerBackup {
             ),
         };
 
+        let is_available = entry.backup.standing.is_available_as(Grade::Partial);
         Self {
             started_at: entry.started_at(),
             reason,
             description: format!("The backup {entry} {details}"),
-            snapshot: matches!(entry.place(), Place::Available | Place::Deleted)
-                .then(|| entry.backup.name.clone()),
+            snapshot: is_available.then(|| entry.backup.name.clone()),
         }
     }
 

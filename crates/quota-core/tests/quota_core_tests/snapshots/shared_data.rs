@@ -41,7 +41,8 @@ impl History {
         all.filter(|stored| self.world.repository.contains_key(&stored.at))
     }
 
-    /// The bytes of each stored snapshot that no newer one has.
+    /// The size that a scan reports for each stored snapshot. The data that the snapshots of a source share counts
+    /// toward the newest one, so each older one has only its [`OWN`] bytes.
     fn measure(&self) -> BTreeMap<Location, i64> {
         let mut sources = BTreeSet::new();
         let mut sizes = BTreeMap::new();
@@ -77,7 +78,7 @@ impl History {
         self.world.set_stage(uid, Stage::Owns(pinned.clone()));
     }
 
-    /// Writes the first `limit` changes, and returns whether those were all.
+    /// Simulates a write to the ledger that fails after `limit` changes. Returns whether every change was written.
     fn persist(&mut self, mut changes: Vec<Change>, limit: usize) -> bool {
         let is_complete = changes.len() <= limit;
         changes.truncate(limit);

@@ -1,8 +1,11 @@
-//! Runs random histories of one PVC through retention, health and the recycle bin. The model knows which data each backup
-//! really has.
+//! Checks that no sequence of events costs a PVC its best backup, or the last backup of data that it has lost.
+//!
+//! [`World`] runs random backups, deletions and data losses through retention, health and the recycle bin. It also keeps
+//! its own record of every backup and every loss, to which the tests compare what is still stored.
 
+use crate::retention::source::recreate;
 use holdfast_core::health::{self, Kind};
-use holdfast_core::history::{Backup, Flaw, Grade, Lineage, Provenance, Standing, Volume};
+use holdfast_core::history::{Backup, Flaw, Grade, Standing, Volume};
 use holdfast_core::recycle_bin::{self, Class, DEFAULT_WINDOW, Entry, Need, Rules, Threshold};
 use holdfast_core::retention::{Completed, Keep, retain};
 use jiff::{SignedDuration, Timestamp};
@@ -48,21 +51,8 @@ impl World {
             bytes: 1 << 62,
             ..Self::default()
         };
-        world.create_volume();
+        recreate(&mut world.volume, world.now);
         world
-    }
-
-    fn create_volume(&mut self) {
-        let id = self.now.as_second().to_string();
-        self.volume.created_at = self.now;
-        self.volume.provenance = Provenance {
-            pvc_uid: id.clone(),
-            lineage: Some(Lineage {
-                id,
-                began_at: self.now,
-            }),
-            ..Provenance::default()
-        };
     }
 
     fn back_up(&mut self, grade: Grade, flaw: Option<Flaw>) {
@@ -144,7 +134,7 @@ impl World {
             }
             Event::Recreate => {
                 self.lose_data();
-                self.create_volume();
+                recreate(&mut self.volume, self.now);
                 self.back_up(Grade::Complete, None);
             }
             Event::Accept => {
