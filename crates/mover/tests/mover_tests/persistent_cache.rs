@@ -147,6 +147,33 @@ fn backup_recovers_from_a_full_cache() {
 }
 
 #[test]
+#[ignore = "needs kopia"]
+fn backup_removes_the_old_copies_of_index_blobs_that_the_repository_no_longer_has() {
+    let fixture = with_warm_cache();
+    let live = cached_files(&fixture, INDEX);
+    let [old, recent] = ["xn8_", "xn9_"].map(|epoch| {
+        let copy = PathBuf::from(live[0].display().to_string().replace("xn0_", epoch));
+        fs::copy(&live[0], &copy).unwrap();
+        copy
+    });
+    for path in live.iter().chain([&old]) {
+        fs::File::open(path)
+            .unwrap()
+            .set_modified(std::time::UNIX_EPOCH)
+            .unwrap();
+    }
+
+    assert_eq!(back_up(&fixture, "third").class(), None);
+    assert_eq!((old.exists(), recent.exists()), (false, true));
+    for path in live {
+        assert_eq!(
+            path.metadata().unwrap().modified().unwrap(),
+            std::time::UNIX_EPOCH
+        );
+    }
+}
+
+#[test]
 #[ignore = "slow, needs kopia"]
 fn maintenance_recovers_from_cached_packs_of_zeros() {
     let fixture = with_warm_cache();

@@ -366,7 +366,9 @@ fn rollback_that_deletes_files_first_keeps_an_unchanged_sparse_file(engine: Engi
 #[test]
 #[ignore = "slow, needs kopia, root"]
 fn unchanged_file_of_another_user_gets_the_jobs_owner_and_keeps_its_attributes() {
-    let (fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
+    let (mut fixture, _) = Fixture::with_two_users(EngineKind::Kopia);
+    // A backup with metadata would say that the file had no attribute.
+    fixture.omits_metadata = true;
     for path in ["source", "source/sub", "source/sub/b"] {
         chown(fixture.path(path), Some(1050), Some(2000)).unwrap();
     }

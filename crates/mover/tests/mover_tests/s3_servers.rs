@@ -55,8 +55,8 @@ const MISTAKES: [(Mistake, FailureClass, &str); 9] = [
     (Mistake::NearlyFullBucket, RepositoryFull, "raise the quota"),
 ];
 
-/// Saves the output of the last kopia command that connects, creates or backs up, next to this script.
-const RECORD_OUTPUT: &str = r#"command=$(echo "$*" | grep -oE 'repository (connect|create)|snapshot create')
+/// Saves the output of the last kopia command that connects or creates, next to this script.
+const RECORD_OUTPUT: &str = r#"command=$(echo "$*" | grep -oE 'repository (connect|create)')
 if [ -n "$command" ] && [ -z "$RECORDING" ]; then
     RECORDING=1 "$0" "$@" > "$0.stdout" 2> "$0.stderr"
     code=$?
@@ -220,6 +220,10 @@ fn check(mut user: User<'_>, mistake: Mistake, reason: FailureClass, remedy: &st
     let operation = user.prepare(mistake);
     let settings = user.make(mistake);
 
+    // A backup starts no kopia, so its recording has only the server's response.
+    for part in ["command", "stdout", "stderr"] {
+        let _ = fs::remove_file(user.fixture.path("kopia").with_extension(part));
+    }
     let run = user.run(&settings, operation.clone());
 
     let message = run.cause();
