@@ -9,7 +9,7 @@ WORKDIR /holdfast
 COPY . .
 RUN cargo build --locked --release --package=holdfast-operator --package=holdfast-mover --package=kubectl-holdfast
 
-# The kopia version is pinned because the mover parses its output.
+# The kopia version is pinned because the mover parses its output, uses its server's API and writes its format.
 FROM docker.io/kopia/kopia:0.23.1 AS kopia
 
 FROM gcr.io/distroless/cc-debian13:nonroot AS operator
@@ -24,7 +24,7 @@ ENTRYPOINT ["/usr/bin/holdfast-operator"]
 FROM gcr.io/distroless/cc-debian13:nonroot AS mover
 COPY --from=build /holdfast/target/release/holdfast-mover /usr/bin/holdfast-mover
 COPY --from=kopia /bin/kopia /usr/bin/kopia
-# Otherwise glibc keeps freed memory for each restore thread, which adds up to hundreds of MiB.
+# Otherwise glibc keeps freed memory for each thread of a backup or restore, which adds up to hundreds of MiB.
 ENV MALLOC_ARENA_MAX=2
 # Otherwise a Restic backup looks for /etc/localtime several times for each file.
 ENV TZ=UTC0
