@@ -6,7 +6,8 @@
 
 use super::classify::{self, CommandPhase};
 use super::command::{Access, Call};
-use super::{Connection, NOT_EMPTY, format_blob};
+use super::connect::NOT_EMPTY;
+use super::{Connection, format_blob};
 use crate::diagnosis::NO_ANSWER_ADVICE;
 use crate::{EngineError, ErrorClass, Location};
 use std::fmt::Display;

@@ -6,9 +6,11 @@
 
 use super::classify::CommandPhase;
 use super::command::{Access, Call};
+use super::connect::check_directory;
 use super::foreign_objects::is_kopia_blob;
 use super::probe::Probed;
-use super::{Connection, IDS_PER_CALL, Kopia, check_directory, format_blob, layout, output};
+use super::snapshots::IDS_PER_CALL;
+use super::{Connection, Kopia, format_blob, layout, output};
 use crate::{EngineError, ErrorClass, Listing, Location, Repository, SYSTEM_DIRECTORIES};
 use serde::Deserialize;
 use std::collections::BTreeMap;
