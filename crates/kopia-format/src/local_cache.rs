@@ -6,26 +6,32 @@
 use crate::keys::SEAL_BYTES;
 use crate::repository::hash_in_name;
 use crate::{Blob, Keys};
+use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 const INDEXES: &str = "indexes";
 const INDEX_SUFFIX: &str = ".sndx";
 const PACKS: &str = "metadata";
+/// Another process may be about to open a younger copy of an index blob. kopia has the same limit.
+const MIN_INDEX_AGE: Duration = Duration::from_hours(1);
 
 /// The name prefix of the pack blobs that store directory listings, chunk lists and manifests.
 pub const METADATA_PACK: char = 'q';
 
-/// kopia's copies of blobs. Only kopia evicts them to make room.
+/// kopia's copies of blobs.
 pub struct LocalCache {
     directory: PathBuf,
     /// The bytes of packs that may still be added. `None` unless the cache is [`Self::shared`].
     room: Option<AtomicU64>,
+    emptied: Once,
 }
 
 impl LocalCache {
@@ -35,18 +41,29 @@ impl LocalCache {
         Self {
             directory: directory.to_owned(),
             room: None,
+            emptied: Once::new(),
         }
     }
 
     /// A cache that also supplies metadata packs, and receives the downloads, so that kopia does not repeat them. No pack is
-    /// added beyond `max_pack_bytes` in all.
+    /// added beyond `max_pack_bytes` in all, and the oldest packs are removed until half of that is free.
     #[must_use]
     pub fn shared(directory: &Path, max_pack_bytes: u64) -> Self {
-        let used = total_bytes(packs(directory));
+        let found = packs(directory).filter_map(|file| Some((file.metadata().ok()?, file.path())));
+        let mut newest_first: Vec<_> = found.collect();
+        newest_first.sort_by_key(|(file, _)| Reverse(file.modified().ok()));
+
+        let mut used = 0;
+        for (file, path) in newest_first {
+            if used + file.len() <= max_pack_bytes / 2 || remove(&path).is_err() {
+                used += file.len();
+            }
+        }
 
         Self {
             directory: directory.to_owned(),
             room: Some(max_pack_bytes.saturating_sub(used).into()),
+            emptied: Once::new(),
         }
     }
 
@@ -100,7 +117,19 @@ impl LocalCache {
 
     pub(crate) fn add_index(&self, blob: &Blob, plain: &[u8]) {
         if self.room.is_some() {
-            add(&self.index_path(blob), plain);
+            self.add(&self.index_path(blob), plain);
+        }
+    }
+
+    /// Removes the old copies of all index blobs but the `live` ones, which maintenance has compacted them into.
+    pub(crate) fn remove_unused_indexes(&self, live: &[Blob]) {
+        let kept: HashSet<_> = live.iter().map(|blob| self.index_path(blob)).collect();
+        let age = |file: &fs::DirEntry| file.metadata().ok()?.modified().ok()?.elapsed().ok();
+
+        for file in entries(&self.directory.join(INDEXES)) {
+            if self.room.is_some() && !kept.contains(&file.path()) && age(&file) > Some(MIN_INDEX_AGE) {
+                let _ = fs::remove_file(file.path());
+            }
         }
     }
 
@@ -128,7 +157,23 @@ impl LocalCache {
     /// Stores a pack up to its last content. kopia appends a checksum to its own copies, but reads only their contents.
     pub(crate) fn add_pack(&self, name: &str, bytes: &[u8]) {
         if let Some(path) = self.pack_path(name) {
-            add(&path, bytes);
+            self.add(&path, bytes);
+        }
+    }
+
+    /// A failure costs only another download. If it would recur in every later Job, the cache is emptied.
+    fn add(&self, path: &Path, bytes: &[u8]) {
+        use io::ErrorKind::{AlreadyExists, NotADirectory, QuotaExceeded, StorageFull};
+
+        let failure = create(path, bytes).err().map(|cause| cause.kind());
+        if let Some(StorageFull | QuotaExceeded | NotADirectory | AlreadyExists) = failure {
+            self.emptied.call_once(|| {
+                for part in [INDEXES, PACKS].map(|name| self.directory.join(name)) {
+                    let _ = fs::remove_file(&part).or_else(|_| fs::remove_dir_all(&part));
+                    // The kopia of another Job would wait forever for a missing directory.
+                    let _ = fs::create_dir(&part);
+                }
+            });
         }
     }
 
@@ -178,17 +223,43 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Creates a file in one step. A failure costs only another download, and is ignored.
-fn add(path: &Path, bytes: &[u8]) {
-    let write = || -> io::Result<()> {
-        let directory = path.parent().unwrap_or(path);
-        fs::create_dir_all(directory)?;
+/// Creates a file in one step.
+fn create(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let directory = path.parent().unwrap_or(path);
+    fs::create_dir_all(directory)?;
 
-        let mut file = tempfile::NamedTempFile::new_in(directory)?;
-        file.write_all(bytes)?;
-        file.as_file().sync_data()?;
-        file.persist(path)?;
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_data()?;
+    file.persist(path)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::UNIX_EPOCH;
+
+    #[test]
+    fn full_cache_gives_up_its_oldest_packs() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let names = ["q00a", "q01b", "q02c", "q03d"];
+        let full = LocalCache::shared(directory.path(), 400);
+        for (name, age) in names.into_iter().zip([2, 4, 1, 3]) {
+            assert!(full.reserve_pack(name, 100));
+            full.add_pack(name, &[0; 100]);
+            File::open(full.pack_path(name).unwrap_or_default())?
+                .set_modified(UNIX_EPOCH + Duration::from_secs(10 - age))?;
+        }
+        assert!(!full.reserve_pack("q04e", 100));
+
+        let next = LocalCache::shared(directory.path(), 400);
+
+        assert_eq!(
+            names.map(|name| next.pack(name, &(0..100)).is_some()),
+            [true, false, true, false]
+        );
+        assert!(next.reserve_pack("q04e", 200));
         Ok(())
-    };
-    let _ = write();
+    }
 }

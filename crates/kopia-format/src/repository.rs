@@ -125,6 +125,9 @@ impl Repository {
             })?;
         }
 
+        if let Some(cache) = &self.cache {
+            cache.remove_unused_indexes(&live.blobs);
+        }
         *self.index.write() = Arc::new(builder.into_inner().finish(live.watermark));
         *loaded = live;
         Ok(())
