@@ -14,7 +14,7 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::{Mutex, RwLock};
 use serde_json::json;
 use std::collections::HashSet;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// The blob with the Object Lock setting. Old repositories lack it.
 const LOCK_BLOB: &str = "kopia.blobcfg";
@@ -22,6 +22,9 @@ const LOCK_BLOB: &str = "kopia.blobcfg";
 const MAX_SETTINGS_BYTES: u64 = 1 << 20;
 /// The first letter of a pack with the contents of files, and of one with all other contents.
 const PACK_PREFIXES: [char; 2] = ['p', METADATA_PACK];
+
+/// Every backup of every source downloads the packs with manifests, so those hold at most this much else.
+const BYTES_BESIDE_MANIFESTS: usize = 64 << 10;
 
 /// An interruption loses the uploads of one session.
 const SESSION_DURATION: SignedDuration = SignedDuration::from_mins(10);
@@ -32,7 +35,7 @@ const SESSION_LIFETIME: SignedDuration = SignedDuration::from_hours(24);
 /// How long a listing of the index blobs shows the current epoch. An epoch lasts at least ten minutes.
 const LISTING_LIFETIME: SignedDuration = SignedDuration::from_mins(1);
 
-/// Writes to one repository from any number of threads. After an error, only a new writer may commit a manifest.
+/// Writes to one repository from any number of threads.
 pub struct Writer<'a> {
     repository: &'a Repository,
     storage: Box<dyn Storage + 'a>,
@@ -42,6 +45,8 @@ pub struct Writer<'a> {
     session: RwLock<Session>,
     /// The contents that were written or reused since the last confirmation.
     used: Mutex<Vec<ContentId>>,
+    /// Why a pack was not stored. Other threads may have named its contents, so nothing is committed afterwards.
+    lost_pack: OnceLock<Error>,
 }
 
 struct Session {
@@ -110,6 +115,7 @@ impl<'a> Writer<'a> {
             now,
             session: RwLock::new(Session::new(now(), Arc::downgrade(&repository.index()))),
             used: Mutex::default(),
+            lost_pack: OnceLock::new(),
         })
     }
 
@@ -163,8 +169,7 @@ impl<'a> Writer<'a> {
         self.end_session_if_due()?;
         let mut session = self.session.write();
         // This can take long, and the confirmation must be recent at the commit.
-        let data = std::mem::take(session.open_packs[0].get_mut());
-        self.store_pack(&session, 0, data)?;
+        self.store_open_packs(&session, [0, BYTES_BESIDE_MANIFESTS])?;
         self.refresh(&mut session)?;
 
         let index = self.repository.index();
@@ -185,6 +190,7 @@ impl<'a> Writer<'a> {
     /// As for [`Self::write`]. The commit may have taken effect.
     pub fn commit(&self, manifests: &[NewManifest]) -> Result<Vec<String>, Error> {
         let mut session = self.session.write();
+        self.lost_pack.get().cloned().map_or(Ok(()), Err)?;
         let now = (self.now)();
         let (ids, content) = manifest::encode(manifests, now)?;
         if !manifests.is_empty() {
@@ -235,10 +241,23 @@ impl<'a> Writer<'a> {
         self.store_pack(session, kind, full)
     }
 
-    fn store_pack(&self, session: &Session, kind: usize, mut pack: Pack) -> Result<(), Error> {
-        if pack.entries.is_empty() {
-            return Ok(());
+    /// Stores each open pack that has more than its `bytes`.
+    fn store_open_packs(&self, session: &Session, bytes: [usize; 2]) -> Result<(), Error> {
+        for (kind, open) in session.open_packs.iter().enumerate() {
+            let mut open = open.lock();
+            if open.bytes.len() > bytes[kind] {
+                self.store_pack(session, kind, std::mem::take(&mut *open))?;
+            }
         }
+        Ok(())
+    }
+
+    fn store_pack(&self, session: &Session, kind: usize, pack: Pack) -> Result<(), Error> {
+        let uploaded = self.upload(session, kind, pack);
+        uploaded.map_err(|error| self.lost_pack.get_or_init(|| error).clone())
+    }
+
+    fn upload(&self, session: &Session, kind: usize, mut pack: Pack) -> Result<(), Error> {
         self.store_marker(session)?;
 
         let name = format!(
@@ -292,10 +311,7 @@ impl<'a> Writer<'a> {
 
     /// Stores the session's index and starts the next session. Returns false if its contents had to be given up.
     fn end_session(&self, session: &mut Session) -> Result<bool, Error> {
-        for (kind, open) in session.open_packs.iter().enumerate() {
-            let pack = std::mem::take(&mut *open.lock());
-            self.store_pack(session, kind, pack)?;
-        }
+        self.store_open_packs(session, [0, 0])?;
 
         let now = (self.now)();
         if session

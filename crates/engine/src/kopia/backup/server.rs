@@ -12,7 +12,8 @@ use crate::kopia::{Connection, metadata, output};
 use crate::{EngineError, ErrorClass, SourceId};
 use grpc::{Content, Empty, Failure, Id, Manifest, Request, Response, Stream};
 use holdfast_kopia_format::{ContentId, NewManifest, ObjectId, Splitter};
-use parking_lot::RwLock;
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::{Mutex, RwLock};
 use std::fmt::Display;
 use std::sync::OnceLock;
 use tokio::runtime::Runtime;
@@ -25,6 +26,12 @@ const LOGINS: [[&str; 2]; 2] = [
     ["KOPIA_SERVER_USERNAME", "KOPIA_SERVER_PASSWORD"],
     ["KOPIA_SERVER_CONTROL_USER", "KOPIA_SERVER_CONTROL_PASSWORD"],
 ];
+
+/// Maintenance drops a chunk four hours after it has marked it, unless a snapshot names it by then. A shorter backup need not
+/// ask for each of its chunks, because the check after the commit finds those that were lost earlier.
+const LONG_BACKUP: SignedDuration = SignedDuration::from_hours(1);
+/// How many chunks are looked up at once.
+const LOOKUPS: usize = 256;
 
 /// Ends when it is dropped.
 pub(super) struct Server {
@@ -39,6 +46,10 @@ pub(super) struct Server {
     /// Keeps writes out of a commit. kopia's flush succeeds even if a pack that it has waited for has failed.
     commits: RwLock<()>,
     failure: OnceLock<EngineError>,
+    started: Timestamp,
+    now: fn() -> Timestamp,
+    /// The chunks that were written or reused since the last confirmation.
+    used: Mutex<Vec<ContentId>>,
     _runtime: Runtime,
 }
 
@@ -91,6 +102,9 @@ impl Server {
             can_compress: parameters.can_compress,
             commits: RwLock::default(),
             failure: OnceLock::new(),
+            started: connection.clock()(),
+            now: connection.clock(),
+            used: Mutex::default(),
             _runtime: runtime,
         })
     }
@@ -111,6 +125,41 @@ impl Server {
         let mut request = Request::default();
         request.flush = Some(Empty {});
         self.change(stream, "content", request).map(drop)
+    }
+
+    /// Whether a long backup may rely on these chunks. The server's index is at most 15 minutes old.
+    fn has_all(&self, ids: &[ContentId]) -> Result<bool, EngineError> {
+        if (self.now)().duration_since(self.started).abs() < LONG_BACKUP {
+            return Ok(true);
+        }
+
+        let send = |id: &ContentId| {
+            let mut request = Request::default();
+            request.find = Some(Id { id: id.to_string() });
+            self.own.send(request)
+        };
+        for answer in ids
+            .chunks(LOOKUPS)
+            .flat_map(|ids| ids.iter().map(send).collect::<Vec<_>>())
+        {
+            match answer().map(|response| response.found.and_then(|found| found.entry)) {
+                Ok(Some(entry)) if !entry.is_deleted => {}
+                Ok(_)
+                | Err(Failure {
+                    code: grpc::CONTENT_NOT_FOUND,
+                    ..
+                }) => return Ok(false),
+                Err(failure) => return Err(self.explain_read(&failure)),
+            }
+        }
+        Ok(true)
+    }
+
+    fn explain_read(&self, failure: &Failure) -> EngineError {
+        match self.failure.get() {
+            Some(first) => first.clone(),
+            None => self.explain(&self.own, "content", "unable to read content", failure),
+        }
     }
 
     fn stream_of(&self, manifest: &NewManifest) -> &Stream {
@@ -147,7 +196,9 @@ impl Store for Server {
         });
         let written = self.change(&self.own, "content", request)?.written;
         let id = written.unwrap_or_default().id.parse::<ContentId>();
-        id.map_err(|cause| output::unsupported_version(CONTEXT, cause.to_string()))
+        let id = id.map_err(|cause| output::unsupported_version(CONTEXT, cause.to_string()))?;
+        self.used.lock().push(id);
+        Ok(id)
     }
 
     fn read(&self, ids: &[ObjectId]) -> Vec<Result<Vec<u8>, EngineError>> {
@@ -157,10 +208,7 @@ impl Store for Server {
             request.read = Some(Id { id: id.to_string() });
             self.own.send(request)
         };
-        let explain = |failure| match self.failure.get() {
-            Some(first) => first.clone(),
-            None => self.explain(&self.own, "content", "unable to read content", &failure),
-        };
+        let explain = |failure| self.explain_read(&failure);
 
         let answers: Vec<_> = ids.iter().map(send).collect();
         answers
@@ -169,13 +217,15 @@ impl Store for Server {
             .collect()
     }
 
-    /// The server's index can be 15 minutes old, so only the check after the commit can find a lost chunk.
-    fn reuse(&self, _id: &ContentId) -> Result<bool, EngineError> {
-        Ok(true)
+    fn reuse(&self, id: &ContentId) -> Result<bool, EngineError> {
+        let is_found = self.has_all(&[*id])?;
+        self.used.lock().extend(is_found.then_some(*id));
+        Ok(is_found)
     }
 
     fn confirm(&self) -> Result<bool, EngineError> {
-        Ok(true)
+        let used = std::mem::take(&mut *self.used.lock());
+        self.has_all(&used)
     }
 
     fn commit(&self, manifests: &[NewManifest]) -> Result<Vec<String>, EngineError> {

@@ -123,6 +123,8 @@ impl Storage for Retrying<'_> {
 
     /// The backup does not depend on a deletion.
     fn delete(&self, name: &str) -> Result<(), Error> {
-        self.0.delete(name)
+        self.0
+            .delete(name)
+            .inspect_err(|cause| eprintln!("cannot delete the session marker {name}: {cause}"))
     }
 }

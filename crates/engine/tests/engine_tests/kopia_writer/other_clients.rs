@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 const FORMAT: &str = "--object-splitter=FIXED-128K";
 
@@ -245,6 +246,27 @@ fn backup_through_the_server_reports_no_success_without_the_parents_data() {
     if let (setup, Ok(backup)) = drop_the_parent(Route::Gzip) {
         assert_lasts(&setup, &backup);
     }
+}
+
+/// A backup of hours can outlast the second maintenance, which drops the chunks that the first has marked.
+#[test]
+#[ignore = "needs kopia"]
+fn long_backup_through_the_server_relies_on_no_deleted_chunk() {
+    static HOURS: AtomicI64 = AtomicI64::new(0);
+
+    let mut setup = filled(Route::Gzip, "");
+    setup.back_up();
+    let mut chunks = ids(&setup.json("content list --json"), "contentID");
+    chunks.retain(|id| !id.starts_with(['m', 'k', 'x']));
+    setup.kopia(&format!("content delete {}", Vec::from_iter(chunks).join(" ")));
+    setup.write("new", "data");
+    setup.engine.clock =
+        Some(|| jiff::Timestamp::now() + jiff::SignedDuration::from_hours(HOURS.load(Ordering::SeqCst)));
+
+    let backup = with_action(&setup, Point::Upload("s"), || HOURS.store(2, Ordering::SeqCst)).unwrap();
+
+    assert_eq!(setup.deleted_chunks(), BTreeSet::new());
+    assert_lasts(&setup, &backup);
 }
 
 /// Deletes the parent and all its data during a backup.

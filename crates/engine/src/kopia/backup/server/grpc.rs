@@ -19,6 +19,7 @@ pub(super) const HOST: &str = "localhost";
 /// kopia's limit, which suits its largest chunks.
 const MAX_MESSAGE_BYTES: usize = 20 << 20;
 
+pub(super) const CONTENT_NOT_FOUND: i32 = 2;
 pub(super) const ACCESS_DENIED: i32 = 5;
 pub(super) const STREAM_BROKEN: i32 = 6;
 
@@ -29,6 +30,8 @@ pub(super) struct Request {
     number: i64,
     #[prost(message, optional, tag = 10)]
     start: Option<Empty>,
+    #[prost(message, optional, tag = 11)]
+    pub(super) find: Option<Id>,
     #[prost(message, optional, tag = 12)]
     pub(super) flush: Option<Empty>,
     #[prost(message, optional, tag = 13)]
@@ -47,6 +50,8 @@ pub(super) struct Response {
     failure: Option<Failure>,
     #[prost(message, optional, tag = 10)]
     started: Option<Started>,
+    #[prost(message, optional, tag = 11)]
+    pub(super) found: Option<Found>,
     #[prost(message, optional, tag = 13)]
     pub(super) written: Option<Id>,
     #[prost(message, optional, tag = 14)]
@@ -78,6 +83,18 @@ pub(super) struct Content {
     pub(super) data: Vec<u8>,
     #[prost(uint32, tag = 3)]
     pub(super) compression: u32,
+}
+
+#[derive(Message)]
+pub(super) struct Found {
+    #[prost(message, optional, tag = 1)]
+    pub(super) entry: Option<IndexEntry>,
+}
+
+#[derive(Message)]
+pub(super) struct IndexEntry {
+    #[prost(bool, tag = 6)]
+    pub(super) is_deleted: bool,
 }
 
 #[derive(Message)]
