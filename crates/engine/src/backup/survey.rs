@@ -106,8 +106,10 @@ impl Survey {
     ) -> Self {
         let mut ignore = options.ignore.clone().unwrap_or_default();
         ignore.extend(system_directory_rules());
-        if engine == EngineKind::Kopia {
-            ignore.extend(file_rules(root).unwrap_or_default());
+        match engine {
+            EngineKind::Kopia => ignore.extend(file_rules(root).unwrap_or_default()),
+            // rustic reads `[^` as a negation, and kopia does not. Surveying too much is safer.
+            EngineKind::Restic => ignore.retain(|rule| !rule.contains("[^")),
         }
         let root = Directory::root(root, &ignore);
         let skips_caches = options.ignore_cache_dirs == Some(true);

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use rayon::prelude::*;
 use rustix::fs::FileType;
 use rustix::io::Errno;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -138,8 +138,10 @@ impl Tree<'_> {
         for attempt in 1..=MAX_LISTINGS {
             let store = |listed: Listed| {
                 let earlier = names::find(&earlier, &listed.name);
+                let (name, is_earlier) = (listed.name.clone(), listed.is_earlier);
                 Ok((
-                    listed.name.clone(),
+                    name,
+                    is_earlier,
                     self.outcome(handle, directory, listed, earlier)?,
                 ))
             };
@@ -148,11 +150,13 @@ impl Tree<'_> {
                 .map(store)
                 .collect::<Result<_, EngineError>>()?;
 
-            let changed = done
-                .iter()
-                .filter(|(_, outcome)| matches!(outcome, Outcome::Changed));
-            let changed: BTreeSet<_> = changed.map(|(name, _)| name.clone()).collect();
-            outcomes.extend(done);
+            let mut changed = Vec::new();
+            for (name, is_earlier, outcome) in done {
+                if matches!(outcome, Outcome::Changed) && !is_earlier {
+                    changed.push(name.clone());
+                }
+                outcomes.insert(name, outcome);
+            }
             if changed.is_empty() || attempt == MAX_LISTINGS {
                 break;
             }
@@ -178,6 +182,7 @@ impl Tree<'_> {
             name,
             is_directory,
             found,
+            ..
         } = listed;
         let stored = match found {
             Ok(found) => self.entry(handle, directory, &name, found, earlier),

@@ -38,6 +38,8 @@ const CTIME_RESOLUTION: SignedDuration = SignedDuration::from_secs(2);
 pub(super) struct Listed {
     pub(super) name: OsString,
     pub(super) is_directory: bool,
+    /// Whether only an earlier listing had the entry.
+    pub(super) is_earlier: bool,
     /// An error is the number with which the entry could not be inspected.
     pub(super) found: Result<(Status, Record), i32>,
 }
@@ -160,7 +162,11 @@ impl<'a> Volume<'a> {
         for name in earlier.filter(is_unlisted).collect::<Vec<_>>() {
             let path = handle.child(&name);
             let is_directory = path.symlink_metadata().is_ok_and(|found| found.is_dir());
-            listed.extend(self.inspect(directory, &path, is_directory, || path.symlink_metadata(), None));
+            let entry = self.inspect(directory, &path, is_directory, || path.symlink_metadata(), None);
+            listed.extend(entry.map(|entry| Listed {
+                is_earlier: true,
+                ..entry
+            }));
         }
         Ok(listed)
     }
@@ -256,6 +262,7 @@ impl<'a> Volume<'a> {
         Some(Listed {
             name,
             is_directory,
+            is_earlier: false,
             found: found.map(|found| (Status::of(&found), Record::new(&found, self.device, attributes))),
         })
     }

@@ -222,10 +222,11 @@ impl Policy {
         let inherited = Chain::new(effective.0.iter().copied().skip(own.len()));
         let positive = |setting| effective.first::<u64>(setting).filter(|number| *number > 0);
 
-        // kopia has sorted the list, but a negation only works after the rule that it negates. Backing up too much is safer.
+        // kopia has sorted the list, but a negation only works after the rule that it negates. Backing up too much is safer,
+        // unless the options leave the exclusions to kopia's policy.
         let requested = ignore.clone().unwrap_or_default();
         let mut inherited_rules: Vec<String> = Chain::new(general).first("/files/ignore").unwrap_or_default();
-        if inherited_rules.iter().any(|rule| rule.starts_with('!')) {
+        if !requested.is_empty() && inherited_rules.iter().any(|rule| rule.starts_with('!')) {
             inherited_rules.clear();
         }
         let ignore = [&inherited_rules[..], &requested].concat();

@@ -83,5 +83,13 @@ fn options_are_applied_and_revert_to_inherited() {
 #[test]
 fn inherited_rules_with_negations_are_not_copied() {
     let defined = [(GLOBAL, json!({ "files": { "ignore": ["!keep.log", "*.log"] } }))];
-    assert_eq!(policy(&defined, &BackupOptions::default()).ignore, [""; 0]);
+    let options = BackupOptions {
+        ignore: Some(vec!["*.tmp".to_owned()]),
+        ..BackupOptions::default()
+    };
+    assert_eq!(policy(&defined, &options).ignore, ["*.tmp"]);
+    assert_eq!(
+        policy(&defined, &BackupOptions::default()).ignore,
+        ["!keep.log", "*.log"]
+    );
 }
