@@ -203,7 +203,7 @@ pub struct ScheduleDefaults {
 /// Backup engine, which determines the repository format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Engine {
-    /// The kopia CLI in the mover image.
+    /// kopia's format, which the kopia CLI can also restore.
     #[default]
     Kopia,
     /// restic's format through rustic_core.

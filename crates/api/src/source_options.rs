@@ -70,7 +70,8 @@ pub struct Upload {
     pub force_hash_percent: Option<u8>,
     /// Not supported yet.
     pub max_parallel_snapshots: Option<UnsupportedValue>,
-    /// Number of files read at the same time. Defaults to the number of CPUs. Kopia only.
+    /// Number of files read at the same time. Defaults to the repository's kopia policy, or else to two more than
+    /// the number of CPUs, and at most 8. Kopia only.
     #[schemars(range(min = 1, max = 256))]
     pub max_parallel_file_reads: Option<u32>,
     /// Not supported yet.

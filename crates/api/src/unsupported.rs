@@ -132,7 +132,7 @@ pub const POLICY: &[Unsupported] = fields! {
     }
     "spec.upload" {
         maxParallelSnapshots: Integer => "remove the field; each Job takes one backup",
-        limitMb: Integer => "remove the field; kopia would stop and leave an incomplete backup",
+        limitMb: Integer => "remove the field; a backup that stopped at the limit would be incomplete",
     }
     "spec.verification.quick" {
         cron: String => "move it under quick.schedule",

@@ -62,7 +62,7 @@ Environment (defaults in parentheses):
   HOLDFAST_RESULTS_PATIENCE_SECONDS   How long to retry posting a chunk of a snapshot list (60)
   HOLDFAST_PROGRESS_DEADLINE_SECONDS  How long the operation may make no progress (1800)
   HOLDFAST_OUTAGE_TIMEOUT_SECONDS     How long the operation may wait for unavailable storage (150)
-  HOLDFAST_READ_TIMEOUT_SECONDS       How long an S3 download may deliver no byte (60)
+  HOLDFAST_READ_TIMEOUT_SECONDS       How long a download may deliver no byte (60)
   HOLDFAST_HEARTBEAT_PATH             File whose age --probe checks (/tmp/holdfast-heartbeat)
   KOPIA_BIN                           kopia binary (found in PATH)
 ";

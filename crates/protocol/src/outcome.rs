@@ -74,7 +74,7 @@ pub enum FailureClass {
     RepositoryFull,
     /// The source of a backup cannot be read.
     SourceUnreadable,
-    /// The application deleted a file that the backup was reading. Another attempt may succeed.
+    /// The application deleted a file that the backup was reading. Only results of formats 1 and 2 have this class.
     SourceChanged,
     /// The storage is reachable, but stored data is corrupt or missing.
     SnapshotsDamaged,

@@ -1423,8 +1423,8 @@ spec:
                     type: integer
                   maxParallelFileReads:
                     description: >-
-                      Number of files read at the same time. Defaults to the number of CPUs. Kopia
-                      only.
+                      Number of files read at the same time. Defaults to the repository's kopia
+                      policy, or else to two more than the number of CPUs, and at most 8. Kopia only.
                     maximum: 256.0
                     minimum: 1.0
                     nullable: true
@@ -1436,7 +1436,7 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.upload.maxParallelSnapshots is not supported by this release: remove the field; each Job takes one backup"
                   rule: "!has(self.maxParallelSnapshots)"
-                - message: "spec.upload.limitMb is not supported by this release: remove the field; kopia would stop and leave an incomplete backup"
+                - message: "spec.upload.limitMb is not supported by this release: remove the field; a backup that stopped at the limit would be incomplete"
                   rule: "!has(self.limitMb)"
               verification:
                 description: >-

@@ -123,7 +123,7 @@ reasons! {
         RepositoryBusy: Normal, NoCommand, "The operation waits for a backup, deletion, pin, scan or maintenance run in the same repository.";
         ConcurrencyLimitReached: Normal, FIND_SLOTS, "A limit on simultaneous Jobs is reached, which the message names. The Job starts when another one finishes.";
         PodNotStarted: Transient, CHECK_EVENTS, "The pod has not started, or did not start before its deadline. The message gives the cause.";
-        JobInterrupted: Transient, CHECK_EVENTS, "The Job's pod was evicted, deleted or killed, or the application deleted a file that a Kopia backup was reading. Another Job continues its work.";
+        JobInterrupted: Transient, CHECK_EVENTS, "The Job's pod was evicted, deleted or killed. Another Job continues its work.";
         JobStalled: Error, ReadLogs, "The Job [made no progress](limits.md#stalls) and ended itself, usually because the storage, the network or a volume stopped responding. The operator retries.";
         JobNotResponding: Error, CHECK_EVENTS, "The Job's process is frozen, or cannot exit because a volume hangs. Check the node and the storage of its volumes, then delete the pod that the message names.";
         DeadlineExceeded: Error, Edit(JobSettings, "raise spec.failurePolicy.activeDeadlineSeconds"), "The Job was stopped at its [time limit](limits.md), which the message names.";

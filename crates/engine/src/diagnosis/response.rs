@@ -7,7 +7,7 @@ use std::fmt;
 const STATUS: &str = "Server returned non-2xx status code: ";
 /// The words with which `object_store` starts to describe a failed request.
 const INTRODUCTIONS: [&str; 4] = [
-    "Generic S3 error",
+    "Generic ",
     "The operation lacked",
     "Object at location",
     "Error performing",

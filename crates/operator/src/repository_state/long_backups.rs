@@ -46,7 +46,7 @@ pub async fn renew(ctx: &Context, view: &SnapshotView, job: &JobView, now: Times
     }
 
     update(ctx, view, |entries, pvc, engine| {
-        // kopia's checkpoints keep the data of files, but not that of a device.
+        // A Kopia backup's checkpoints keep its data. Those that a Job of format 2 saves of a device do not.
         let is_at_risk = engine == Engine::Restic || ctx.cache.pvc(pvc).is_some_and(|pvc| pvc.is_block);
         let is_due = match entries.get(&pvc.to_string()) {
             Some(at) => now.duration_since(*at).abs() >= RENEWAL_INTERVAL,
