@@ -254,12 +254,10 @@ fn storage_timeouts(spec: &MoverJobSpec, configured: outage::Timeouts) -> outage
 /// Whether the Job should start as few kopia processes as possible. The others run `repository connect`, which also proves
 /// that kopia can open the repository.
 fn connects_on_demand(spec: &MoverJobSpec) -> bool {
-    let is_backup = matches!(spec.operation, Operation::Backup { .. });
-    (is_backup && !spec.central)
-        || matches!(
-            spec.operation,
-            Operation::Restore { .. } | Operation::Browse { .. }
-        )
+    matches!(
+        spec.operation,
+        Operation::Backup { .. } | Operation::Restore { .. } | Operation::Browse { .. }
+    )
 }
 
 /// Whether kopia keeps its cache on the Job's cache volume instead of in /tmp. If the pod has no `fsGroup`, a new PVC can be

@@ -16,8 +16,8 @@ struct Recording {
     remedy: String,
     /// The status and the body with which the server answered an upload, if the request reached it.
     response: Option<(u16, String)>,
-    /// The kopia command that failed, such as `repository connect`. Empty if none ran.
-    command: String,
+    /// The kopia command that failed, such as `repository connect`. `None` if none ran.
+    command: Option<String>,
     kopia: fake::Response,
 }
 
@@ -67,15 +67,18 @@ fn restic_explains_each_mistake() {
 
 #[test]
 fn kopia_explains_each_mistake() {
-    for recording in recordings().filter(|recording| !recording.command.is_empty()) {
+    for recording in recordings() {
+        let Some(command) = &recording.command else {
+            continue;
+        };
         let fake = FakeKopia::new();
         // Every command reports a refused upload in the same way.
-        let command = recording.command.replace("snapshot create", "snapshot delete");
+        let command = command.replace("snapshot create", "snapshot delete");
         fake.responses(&command.replace(' ', "-"), std::slice::from_ref(&recording.kopia));
         fake.responses("snapshot-list", &[recorded("list")]);
 
         let at = recording.serve();
-        let opened = match recording.command.as_str() {
+        let opened = match command.as_str() {
             "repository create" => fake.engine().initialize(&at, &password()),
             _ => fake.engine().open(&at, &password()),
         };
