@@ -20,6 +20,31 @@ on_both_engines! {
     path_that_is_too_long_is_reported_with_its_cause_and_remedy, "needs kopia";
 }
 
+#[test]
+#[ignore = "needs kopia"]
+fn directory_is_not_skipped_because_the_job_has_too_many_open_files() {
+    let fixture = Fixture::with(EngineKind::Kopia);
+    fs::create_dir_all(fixture.path(&format!("source{}", "/d".repeat(200)))).unwrap();
+    let mut item = fixture.item("deep");
+    item.options.ignore_dir_errors = true;
+    let mover = fixture.command(&fixture.spec(Operation::Backup { items: vec![item] }));
+    let mut limited = Command::new("prlimit");
+    limited
+        .arg("--nofile=100")
+        .arg(mover.get_program())
+        .envs(mover.get_envs().map(|(key, value)| (key, value.unwrap())));
+
+    let run = fixture.finish(limited);
+
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::OperationFailed),
+        "{}",
+        run.message
+    );
+    assert!(run.cause().contains("limit of open files"), "{}", run.cause());
+}
+
 fn name_of_an_unreadable_file_cannot_forge_a_line(fixture: &Fixture) {
     let (fixture, _) = Fixture::with_two_users(fixture.engine);
     fixture.directory("source/a\x1b[2J\nNormal Succeeded", 0o700);

@@ -2,8 +2,8 @@
 
 use super::manifests::FileCounts;
 use super::objects::{DATA, Failure, LISTING, Objects};
-use super::source_unreadable;
 use super::volume::{self, Listed, Volume};
+use super::{CONTEXT, source_unreadable};
 use crate::backup::databases::may_be_watched;
 use crate::backup::exclusions::Directory;
 use crate::backup::read_error;
@@ -11,7 +11,7 @@ use crate::backup::survey::allocated;
 use crate::kopia::entry::{self, Entry, Status, Unreadable};
 use crate::kopia::metadata::{self, Record, Records, names};
 use crate::restore::Handle;
-use crate::{EngineError, ProgressCounter, attributes};
+use crate::{EngineError, ErrorClass, ProgressCounter, attributes};
 use holdfast_kopia_format::ObjectId;
 use holdfast_protocol::work::EngineKind;
 use parking_lot::Mutex;
@@ -28,6 +28,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const MAX_LISTINGS: usize = 3;
 /// The errors for an entry that has been deleted, or replaced with one of another type, since it was listed.
 const CHANGED: [Errno; 4] = [Errno::NOENT, Errno::LOOP, Errno::NOTDIR, Errno::NXIO];
+
+/// The errors that are no fault of an entry, so that no option may skip it.
+const EXHAUSTED: [Errno; 3] = [Errno::MFILE, Errno::NFILE, Errno::NOMEM];
 
 /// What has become of a listed entry.
 enum Outcome {
@@ -194,8 +197,15 @@ impl Tree<'_> {
             Err(Failure::Backup(error)) => return Err(self.objects.fail(error)),
             Err(Failure::Source(cause)) => cause,
         };
-        if Errno::from_io_error(&cause).is_some_and(|number| CHANGED.contains(&number)) {
-            return Ok(Outcome::Changed);
+        match Errno::from_io_error(&cause) {
+            Some(number) if CHANGED.contains(&number) => return Ok(Outcome::Changed),
+            Some(number) if EXHAUSTED.contains(&number) => {
+                let advice = "No backup was saved. Raise the memory limit of the Job's pod, or the container runtime's limit of \
+                    open files, of which each level of directories needs one";
+                let error = EngineError::explained(ErrorClass::Failed, CONTEXT, cause, advice);
+                return Err(self.objects.fail(error));
+            }
+            Some(_) | None => {}
         }
 
         let (path, policy) = (directory.path.join(name), self.objects.policy);
