@@ -38,7 +38,7 @@ use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use manifests::{FileCounts, Manifests};
 use objects::{DATA, Failure, LISTING, Objects};
 use std::path::{Path, PathBuf};
-use store::Store;
+use store::{Concurrency, Store};
 use tree::Tree;
 use volume::Volume;
 
@@ -46,8 +46,6 @@ const CONTEXT: &str = "the backup failed";
 
 /// How often a volume is read while the index loses chunks of the backup.
 const MAX_READINGS: usize = 3;
-/// More threads would take more memory, of which each needs about 50 MiB, than they save time.
-const MAX_DEFAULT_THREADS: usize = 8;
 
 /// The stored contents of a volume.
 struct Contents {
@@ -63,7 +61,6 @@ struct Contents {
 struct Backup<'a> {
     policy: &'a Policy,
     manifests: Manifests,
-    threads: Threads,
     progress: ProgressCounter,
 }
 
@@ -88,7 +85,6 @@ impl Connection {
         let backup = Backup {
             policy: &policy,
             manifests: Manifests::new(&request, needs_policy, self.clock()),
-            threads: threads(&policy),
             progress: self.backup_progress.clone().unwrap_or_default(),
         };
 
@@ -117,7 +113,7 @@ impl Connection {
         let Ok(volume) = Volume::open(root, &policy) else {
             return Ok(());
         };
-        threads(&policy)
+        threads(&policy, &Concurrency::direct())
             .run(|| volume.survey(Risk::NoFile))
             .omissions
             .forbid()
@@ -170,7 +166,7 @@ impl Backup<'_> {
         let is_safety = BackupMetadata::from_tags(&request.tags).is_some_and(|tag| tag.safety);
 
         let survey = |request: &mut BackupRequest, risk: Risk<'_>| {
-            let mut found = self.threads.run(|| volume.survey(risk));
+            let mut found = threads(self.policy, &Concurrency::direct()).run(|| volume.survey(risk));
             if is_safety {
                 found.omissions.forbid()?;
             }
@@ -297,16 +293,15 @@ impl Backup<'_> {
         store: &dyn Store,
         read: impl Fn(Option<ObjectId>, &ProgressCounter) -> Result<Contents, EngineError> + Sync,
     ) -> Result<Contents, EngineError> {
-        let mut contents = self.threads.run(|| read(None, &self.progress))?;
+        let threads = threads(self.policy, &store.concurrency());
+        let mut contents = threads.run(|| read(None, &self.progress))?;
         for _ in 1..MAX_READINGS {
             if store.confirm()? {
                 return Ok(contents);
             }
             eprintln!("reading some files again, because maintenance has dropped their data meanwhile");
             store.commit(&[])?;
-            let again = self
-                .threads
-                .run(|| read(contents.root.object(), &ProgressCounter::default()))?;
+            let again = threads.run(|| read(contents.root.object(), &ProgressCounter::default()))?;
             contents = Contents {
                 files: contents.files,
                 ..again
@@ -354,14 +349,8 @@ fn check_vanished(request: &BackupRequest, vanished: &[PathBuf]) -> Result<(), E
     }
 }
 
-/// Two threads more than there are processors keep those busy while others wait for the storage.
-fn threads(policy: &Policy) -> Threads {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    Threads::for_recursion(
-        policy
-            .parallel_reads
-            .unwrap_or(MAX_DEFAULT_THREADS.min(processors + 2)),
-    )
+fn threads(policy: &Policy, default: &Concurrency) -> Threads {
+    Threads::for_recursion(policy.parallel_reads.unwrap_or(default.threads))
 }
 
 fn source_unreadable(why: String) -> EngineError {

@@ -13,6 +13,7 @@ use rayon::prelude::*;
 use std::fs::File;
 use std::io;
 use std::sync::OnceLock;
+use tokio::sync::Semaphore;
 
 /// The prefixes of the chunks of a file, of a file's chunk list, and of a directory's listing.
 pub(super) const DATA: u8 = 0;
@@ -23,6 +24,9 @@ pub(super) const LISTING: u8 = b'k';
 const CHECKPOINT_INTERVAL: SignedDuration = SignedDuration::from_mins(45);
 /// Bounds the memory for the next checkpoint to 40 MiB.
 const CHECKPOINT_CHUNKS: usize = 1 << 20;
+
+/// See [`super::store::Concurrency::large_chunks`].
+const LARGE_FILE_BYTES: u64 = 256 << 10;
 
 /// A chunk and its length.
 type Chunk = (ObjectId, u32);
@@ -55,6 +59,7 @@ pub(super) struct Objects<'a> {
     unnamed: Mutex<(Timestamp, Vec<Chunk>)>,
     /// The first error that has ended the backup, so that all threads stop.
     failure: OnceLock<EngineError>,
+    large_chunks: Semaphore,
 }
 
 impl<'a> Objects<'a> {
@@ -65,6 +70,7 @@ impl<'a> Objects<'a> {
             manifests,
             unnamed: Mutex::new(((manifests.now)(), Vec::new())),
             failure: OnceLock::new(),
+            large_chunks: Semaphore::new(store.concurrency().large_chunks),
         }
     }
 
@@ -89,7 +95,7 @@ impl<'a> Objects<'a> {
     ) -> Result<(ObjectId, u64), Failure> {
         let splitter = self.policy.splitter.unwrap_or_else(|| self.store.splitter());
         let zeros = OnceLock::new();
-        let write = |(number, piece): (usize, io::Result<Piece>)| {
+        let write = |(number, (piece, _permit)): (usize, (io::Result<Piece>, _))| {
             let chunk = match piece? {
                 Piece::Data(bytes) => self.write_chunk(DATA, &bytes, compression)?,
                 Piece::Zeros => zeros
@@ -100,7 +106,13 @@ impl<'a> Objects<'a> {
             Ok((number, chunk))
         };
 
-        let pieces = Chunker::new(file, size, may_have_holes, splitter, self.policy.part_bytes).enumerate();
+        let mut chunker = Chunker::new(file, size, may_have_holes, splitter, self.policy.part_bytes);
+        let pieces = std::iter::from_fn(|| {
+            let permit =
+                (size > LARGE_FILE_BYTES).then(|| futures::executor::block_on(self.large_chunks.acquire()));
+            Some((chunker.next()?, permit))
+        })
+        .enumerate();
         let numbered: Result<Vec<_>, Failure> = if size <= splitter.min_bytes as u64 {
             pieces.map(write).collect()
         } else {

@@ -6,7 +6,7 @@
 mod grpc;
 
 use super::CONTEXT;
-use super::store::Store;
+use super::store::{Concurrency, Store};
 use crate::kopia::command::{Access, Background, Call};
 use crate::kopia::{Connection, metadata, output};
 use crate::{EngineError, ErrorClass, SourceId};
@@ -182,6 +182,10 @@ impl Server {
 }
 
 impl Store for Server {
+    fn concurrency(&self) -> Concurrency {
+        Concurrency::through_server()
+    }
+
     fn splitter(&self) -> Splitter {
         self.splitter
     }

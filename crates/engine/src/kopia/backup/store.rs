@@ -10,7 +10,39 @@ use holdfast_kopia_format::{
 use parking_lot::Mutex;
 use std::ops::Range;
 
+/// How much a backup does at once, unless its policy sets the number of threads.
+pub(super) struct Concurrency {
+    pub(super) threads: usize,
+    /// The chunks of large files that are in memory.
+    pub(super) large_chunks: usize,
+}
+
+impl Concurrency {
+    /// Two threads more than there are processors keep those busy while others wait for the storage. Each thread can take
+    /// 50 MiB.
+    pub(super) fn direct() -> Self {
+        Self {
+            threads: (processors() + 2).min(8),
+            large_chunks: u16::MAX.into(),
+        }
+    }
+
+    /// Small files wait for the server's answers, and the two processes hold several copies of each large chunk.
+    pub(super) fn through_server() -> Self {
+        Self {
+            threads: 16,
+            large_chunks: processors().clamp(2, 8),
+        }
+    }
+}
+
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 pub(super) trait Store: Sync {
+    fn concurrency(&self) -> Concurrency;
+
     /// The repository's default splitter.
     fn splitter(&self) -> Splitter;
 
@@ -71,6 +103,10 @@ fn explain(connection: &Connection, error: &Error) -> EngineError {
 }
 
 impl Store for Direct<'_> {
+    fn concurrency(&self) -> Concurrency {
+        Concurrency::direct()
+    }
+
     fn splitter(&self) -> Splitter {
         self.writer.splitter()
     }
