@@ -26,6 +26,9 @@ pub enum Need {
     Sqlite,
     Redis,
     Postgres,
+    Mariadb,
+    Mongodb,
+    Rocksdb,
     Weed,
     Tinyproxy,
     Prometheus,
@@ -72,6 +75,12 @@ impl Need {
                 cluster::image::postgres_installation().is_some(),
                 "needs the Debian package postgresql",
             ),
+            Self::Mariadb => unless(
+                any(&["mariadb-install-db"]),
+                "needs the Debian package mariadb-server",
+            ),
+            Self::Mongodb => unless(any(&["mongod"]), "needs mongod in PATH"),
+            Self::Rocksdb => unless(any(&["ldb"]), "needs the Debian package rocksdb-tools"),
             Self::Weed => unless(any(&["weed"]) || micromamba(), "needs SeaweedFS or micromamba"),
             Self::S3Servers | Self::Prometheus => unless(micromamba(), "needs micromamba"),
             Self::Helm => unless(any(&["helm"]) || has_go(), "needs helm, micromamba or Go"),
@@ -142,6 +151,9 @@ impl Need {
             | Self::Csi
             | Self::Databases
             | Self::Postgres
+            | Self::Mariadb
+            | Self::Mongodb
+            | Self::Rocksdb
             | Self::Ipv6
             | Self::TwoNodes => Vec::new(),
         })
