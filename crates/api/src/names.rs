@@ -268,7 +268,9 @@ pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
 /// Annotation on a rollback's Restore and its dry run: the `spec.repository` of the safety backup, JSON. That repository's
 /// engine determines what could be missing from that backup.
 pub const SAFETY_REPOSITORY: &str = "kopiur.home-operations.com/safety-repository";
-/// Label on a PVC: if `true`, the user accepts that a database changes while its backups read it.
+/// Annotation on a PVC: the names of the databases whose copies may be inconsistent, as a JSON array of at most 1,000 bytes.
+pub const INCONSISTENCY_ACCEPTED: &str = "kopiur.home-operations.com/inconsistency-accepted";
+/// Label on a PVC: if `true`, the user accepts that the copy of any database may be inconsistent.
 pub const CONSISTENCY_OPTIONAL_LABEL: &str = "kopiur.home-operations.com/consistency-optional";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped: what is needed to start it
 /// again and to undo the rollback, JSON. Also a label on a rollback's Snapshots and Restores: the ID of its run.

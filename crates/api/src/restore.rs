@@ -482,8 +482,7 @@ pub struct ResolvedRestore {
     pub application_access: Option<String>,
     /// What the backup did not store although the policy did not exclude it.
     pub omitted: Option<String>,
-    /// A database file or disk image that was in use while the backup read the live volume, or a database whose log the backup
-    /// lacks. The backup may be inconsistent.
+    /// The largest database, Git repository or disk image whose copy in the backup may be inconsistent.
     pub changed_database: Option<String>,
     /// The most common owners and groups of the files to restore, if they are known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -513,8 +512,8 @@ impl ResolvedRestore {
     #[must_use]
     pub fn inconsistency(&self) -> Option<String> {
         Some(format!(
-            "The backup may be inconsistent, because {} was in use during the backup or the backup lacks a \
-             database's log. Check the restored database before you rely on it.",
+            "The backup may be inconsistent, because it may lack a sound copy of {}. Check all restored databases \
+             before you rely on them.",
             self.changed_database.as_ref()?
         ))
     }

@@ -345,10 +345,13 @@ pub struct Stats {
     /// The first few `.kopiaignore` files whose rules the backup did not apply, comma-separated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unapplied_ignore_files: Option<String>,
-    /// A database file or disk image that was in use while the backup read the live volume, or a database whose log the backup
-    /// lacks. The backup may be inconsistent.
+    /// The largest database, Git repository or disk image whose copy in the backup may be inconsistent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_database: Option<String>,
+    /// The cause for each such database: Busy, TooLarge, LogMissing, Tablespace, NetworkStorage, Paused, FileCopy,
+    /// BlockDevice, Git or Unknown. Later versions can add causes. The name `…` stands for databases that are not listed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub doubtful_databases: BTreeMap<String, String>,
 }
 
 /// Formatted copies of status fields, because a CRD's printer columns cannot format values.

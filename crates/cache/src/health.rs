@@ -11,7 +11,7 @@ use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups, Unfinish
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{DeletedSnapshot, names, provenance, workload};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
-use holdfast_core::history::{Backup, Flaw, Grade, Place, is_future};
+use holdfast_core::history::{AcceptedDatabases, Backup, Flaw, Grade, Place, is_future};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -58,6 +58,10 @@ impl PvcState {
                 created_at: pvc.creation_timestamp().map(|time| time.0).unwrap_or_default(),
                 size_varies: flag(pvc, names::SIZE_VARIES_LABEL),
                 accepts_inconsistency: flag(pvc, names::CONSISTENCY_OPTIONAL_LABEL),
+                accepted_databases: pvc
+                    .annotations()
+                    .get(names::INCONSISTENCY_ACCEPTED)
+                    .map(|text| AcceptedDatabases::parse(text)),
                 provenance: provenance::of(pvc, None),
             },
             accepted_before: accepted_before(&pvc.metadata),
@@ -75,6 +79,13 @@ impl PvcState {
             overdue_clocks: RecordedClocks::default(),
             ..self.clone()
         }
+    }
+
+    /// Whether a user has accepted that the copies of this database may be inconsistent.
+    #[must_use]
+    pub fn accepts(&self, database: &str) -> bool {
+        let named = self.volume.accepted_databases.as_ref();
+        self.accepts_inconsistency || named.is_some_and(|named| named.covers(database))
     }
 
     /// Whether a user has accepted that the PVC lacks data, or needs no backups.
@@ -189,7 +200,7 @@ pub fn facts<'a>(
         changed_database: newest
             .filter(|(backup, _)| backup.standing.flaw == Some(Flaw::Inconsistent))
             .map(|(backup, view)| Evidence {
-                file: view.changed_database().cloned(),
+                doubts: view.doubts(pvc),
                 ..Evidence::since(backup.started_at)
             }),
         backups: backups.into_iter().map(|(backup, _)| backup).collect(),

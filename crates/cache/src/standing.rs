@@ -8,9 +8,10 @@ use crate::health::PvcState;
 use crate::views::SnapshotView;
 use holdfast_api::DeletedSnapshot;
 use holdfast_api::conditions::{self, HasConditions as _};
-use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::history::{Flaw, Grade, Place, Standing, is_future};
+use holdfast_api::snapshot::{SnapshotPhase, Stats};
+use holdfast_core::history::{Flaw, Grade, Place, Standing, is_future, open_doubts};
 use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::doubts::Doubts;
 use jiff::Timestamp;
 
 /// The grade of a stored backup.
@@ -23,9 +24,28 @@ fn grade(has_restarted: bool, is_safety: bool, is_partial: bool) -> Grade {
     }
 }
 
-fn assemble(grade: Grade, flaw: Option<Flaw>, place: Place, pvc: Option<&PvcState>) -> Standing {
+fn assemble(grade: Grade, is_misdated: bool, doubts: &Doubts, place: Place) -> Standing {
+    let inconsistent = (!doubts.is_empty()).then_some(Flaw::Inconsistent);
+    let flaw = is_misdated.then_some(Flaw::Misdated).or(inconsistent);
     let flaw = flaw.filter(|_| grade >= Grade::Partial);
-    Standing { grade, flaw, place }.accepting_inconsistency(pvc.is_some_and(|pvc| pvc.accepts_inconsistency))
+    Standing { grade, flaw, place }
+}
+
+/// The doubtful databases in `stats` that neither the backup's `record` nor the PVC accepts.
+fn doubts(stats: Option<&Stats>, record: Option<&str>, pvc: Option<&PvcState>) -> Doubts {
+    let Some(stats) = stats else {
+        return Doubts::new();
+    };
+    let mut open = open_doubts(stats.changed_database.as_ref(), &stats.doubtful_databases, record);
+    open.retain(|name, _| !pvc.is_some_and(|pvc| pvc.accepts(name)));
+    open
+}
+
+/// Like [`SnapshotView::doubts`].
+#[must_use]
+pub fn doubts_of_entry(entry: &DeletedSnapshot, pvc: Option<&PvcState>) -> Doubts {
+    let binned = &entry.spec.snapshot;
+    doubts(binned.stats.as_ref(), binned.provenance.as_deref(), pvc)
 }
 
 /// The standing of a backup in the recycle bin.
@@ -40,17 +60,13 @@ pub fn of_entry(entry: &DeletedSnapshot, pvc: Option<&PvcState>) -> Standing {
         Place::InBin
     };
 
-    let flaw = Flaw::of(
-        corrected_time_of_entry(entry).is_some(),
-        binned.stats.iter().any(|stats| stats.changed_database.is_some()),
-        binned.provenance.as_deref(),
-    );
+    let is_misdated = corrected_time_of_entry(entry).is_some();
     let grade = grade(
         binned.restarted_pod.is_some(),
         binned.safety_backup,
         binned.partial,
     );
-    assemble(grade, flaw, place, pvc)
+    assemble(grade, is_misdated, &doubts_of_entry(entry, pvc), place)
 }
 
 /// Like [`SnapshotView::corrected_time`]. An entry has the corrected time of its Snapshot as its end.
@@ -64,26 +80,17 @@ pub(crate) fn corrected_time_of_entry(entry: &DeletedSnapshot) -> Option<Timesta
 #[must_use]
 pub fn of_listed(listed: &ListedSnapshot) -> Standing {
     let tag = &listed.metadata;
-    let flaw = Flaw::of(false, tag.changed_database.is_some(), tag.provenance.as_deref());
-    assemble(
-        grade(tag.inconsistent, tag.safety, listed.partial),
-        flaw,
-        Place::Available,
-        None,
-    )
+    let record = tag.provenance.as_deref();
+    let doubts = open_doubts(tag.changed_database.as_ref(), &tag.doubtful_databases, record);
+    let grade = grade(tag.inconsistent, tag.safety, listed.partial);
+    assemble(grade, false, &doubts, Place::Available)
 }
 
 impl SnapshotView {
     #[must_use]
     pub fn standing(&self, pvc: Option<&PvcState>) -> Standing {
-        let flaw = Flaw::of(
-            self.corrected_time().is_some(),
-            self.changed_database().is_some(),
-            self.status
-                .as_ref()
-                .and_then(|status| status.provenance.as_deref()),
-        );
-        assemble(self.grade(), flaw, self.place(), pvc)
+        let is_misdated = self.corrected_time().is_some();
+        assemble(self.grade(), is_misdated, &self.doubts(pvc), self.place())
     }
 
     /// The [`Standing::grade`].
@@ -141,7 +148,11 @@ impl SnapshotView {
         is_future(timing.start_time?, seen_at).then(|| seen_at.min(requested_at().unwrap_or(seen_at)))
     }
 
-    pub(crate) fn changed_database(&self) -> Option<&String> {
-        self.status.as_ref()?.stats.as_ref()?.changed_database.as_ref()
+    /// The databases whose copies may be inconsistent, except those that a user has accepted.
+    #[must_use]
+    pub fn doubts(&self, pvc: Option<&PvcState>) -> Doubts {
+        let status = self.status.as_ref();
+        let record = status.and_then(|status| status.provenance.as_deref());
+        doubts(status.and_then(|status| status.stats.as_ref()), record, pvc)
     }
 }

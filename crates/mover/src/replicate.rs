@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-/// How soon after one attempt of a backup the last one is taken to start.
+/// How soon after a damaged backup its replacement is taken to start.
 const MAX_PAUSE_SECONDS: i64 = 600;
 
 pub(crate) fn run(source: &Connection, request: &Replication) -> Result<OperationResult, Failed> {
@@ -136,7 +136,7 @@ fn unapproved_losses(copy: &Listing, source: &Listing, request: &Replication) ->
     })
 }
 
-/// Whether the copy got `attempt` while its backup was running, and the mover then kept another attempt.
+/// Whether the copy got `attempt` while the mover was checking it, and the mover then replaced it because it was damaged.
 ///
 /// Any client can forge tags, so this explains only the loss of the copy's newest backup of a volume.
 fn is_replaced(attempt: &SnapshotInfo, copy: &Listing, source: &Listing, deleted: &BTreeSet<String>) -> bool {
@@ -203,4 +203,38 @@ fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo
          which may hold backups that the source has lost"
     );
     Err(operation_failed(message).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_newest_backup_can_have_been_replaced_by_its_check() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+        let backup = |uid: &str, second| SnapshotInfo {
+            start: at(second),
+            end: Some(at(second + 1)),
+            snapshot_uid: Some(uid.to_owned()),
+            ..crate::test_support::snapshot(&format!("{uid}-{second}"), "/pvc/data")
+        };
+        let listing = |snapshots: &[&SnapshotInfo]| Listing {
+            snapshots: snapshots.iter().copied().cloned().collect(),
+            unreadable: Vec::new(),
+        };
+        let (damaged, replacement, later) = (backup("a", 10), backup("a", 20), backup("b", 30));
+        let (copy, none) = (listing(&[&damaged]), BTreeSet::new());
+        let pruned = [snapshot_key(&replacement.source, replacement.start)].into();
+
+        assert!(is_replaced(&damaged, &copy, &listing(&[&replacement]), &none));
+        assert!(is_replaced(&damaged, &copy, &listing(&[&later]), &pruned));
+        assert!(!is_replaced(&damaged, &copy, &listing(&[&later]), &none));
+        let copy = listing(&[&damaged, &later]);
+        assert!(!is_replaced(
+            &damaged,
+            &copy,
+            &listing(&[&replacement, &later]),
+            &none
+        ));
+    }
 }

@@ -102,6 +102,9 @@ pub struct ListedMetadata {
     pub inconsistent: bool,
     /// See [`BackupMetadata::changed_database`].
     pub changed_database: Option<String>,
+    /// See [`BackupMetadata::doubtful_databases`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub doubtful_databases: crate::doubts::Doubts,
     /// See [`BackupMetadata::data_time()`].
     pub data_time: Option<Timestamp>,
     /// See [`BackupMetadata::provenance`].
@@ -135,6 +138,7 @@ impl From<BackupMetadata> for ListedMetadata {
             incomplete: tag.incomplete,
             inconsistent: tag.inconsistent,
             changed_database: tag.changed_database,
+            doubtful_databases: tag.doubtful_databases,
             provenance: tag.provenance.filter(|text| text.len() <= PROVENANCE_LIMIT),
             data_time: None,
             restore_needs_root: false,

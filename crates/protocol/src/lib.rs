@@ -12,6 +12,7 @@
 pub mod backend;
 pub mod browse;
 pub mod chunks;
+pub mod doubts;
 pub mod ids;
 pub mod lenient;
 pub mod metadata;

@@ -3,6 +3,9 @@
 //! The format is Kopiur's, with additional keys. Any client of the repository can write the tag, so its values are
 //! untrusted.
 
+pub use crate::doubts::DoubtCause;
+
+use crate::doubts::{self, Doubts};
 use crate::lenient;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -17,7 +20,7 @@ const SCHEMA: u32 = 1;
 /// Maximum size of a [`SourceVolume`] in bytes of JSON, so that a Job's result fits in the pod's termination message.
 const VOLUME_LIMIT: usize = 1_300;
 /// Maximum length of [`BackupMetadata::provenance`] in a listing.
-pub(crate) const PROVENANCE_LIMIT: usize = 2_048;
+pub(crate) const PROVENANCE_LIMIT: usize = 3_200;
 /// Maximum number of supplemental groups per user, so that a Job's result fits in the pod's termination message.
 pub const GROUPS_LIMIT: usize = 16;
 /// Maximum number of recorded owners. Three users show that root is needed, and the other entries add groups.
@@ -199,10 +202,17 @@ pub struct BackupMetadata {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(deserialize_with = "crate::lenient::mark")]
     pub inconsistent: bool,
-    /// A database file that changed while the backup read the live volume, so that its copy may be inconsistent. The
-    /// path is relative to the volume's root. Set by the mover. [`Self::from_tags`] makes it short and printable.
+    /// The first database whose copy may be inconsistent. The path is relative to the volume's root. Set with
+    /// [`Self::record_doubt`]. [`Self::from_tags`] makes it short and printable.
     #[serde(rename = "changedDatabase")]
     pub changed_database: Option<String>,
+    /// All such databases. If it lacks [`Self::changed_database`], as in format 2, the others are unknown.
+    #[serde(
+        default,
+        rename = "doubtfulDatabases",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub doubtful_databases: Doubts,
     /// Which data the backup holds (`docs/design/history.md#what-is-recorded`).
     pub provenance: Option<String>,
 }
@@ -232,8 +242,16 @@ impl BackupMetadata {
             incomplete: false,
             inconsistent: false,
             changed_database: None,
+            doubtful_databases: Doubts::new(),
             provenance: None,
         }
+    }
+
+    /// Records that the copy of a database may be inconsistent. Only the first few are listed by name.
+    pub fn record_doubt(&mut self, name: &str, cause: DoubtCause) {
+        let name = printable_path(name);
+        self.changed_database.get_or_insert_with(|| name.clone());
+        doubts::add(&mut self.doubtful_databases, name, Some(cause));
     }
 
     /// Records that the Job's user was copied from a workload.
@@ -275,10 +293,15 @@ impl BackupMetadata {
                 .map(|(volume, _)| volume.truncated())
                 .filter(SourceVolume::is_valid);
         }
-        let unknown_database = lost.get("changedDatabase").map(Value::to_string);
+        for (name, cause) in std::mem::take(&mut tag.doubtful_databases) {
+            let cause = DoubtCause::parse(&cause);
+            doubts::add(&mut tag.doubtful_databases, printable_path(&name), cause);
+        }
+        let unknown = lost.get("changedDatabase").or(lost.get("doubtfulDatabases"));
         tag.changed_database = tag
             .changed_database
-            .or(unknown_database)
+            .or(unknown.map(Value::to_string))
+            .or(tag.doubtful_databases.keys().next().cloned())
             .as_deref()
             .map(printable_path);
         Some(tag)

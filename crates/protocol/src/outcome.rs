@@ -2,6 +2,7 @@
 //!
 //! The result comes first, as JSON. If that is truncated, empty or unrelated, it fails to decode and confirms nothing.
 
+use crate::doubts::Doubts;
 use crate::ids::{RepositoryId, SnapshotId};
 use crate::restore::RestoreResult;
 use crate::result_codes::{self, ResultCode};
@@ -318,6 +319,9 @@ pub struct TakenSnapshot {
     pub unapplied_ignore_files: Option<String>,
     /// See [`crate::metadata::BackupMetadata::changed_database`].
     pub changed_database: Option<String>,
+    /// See [`crate::metadata::BackupMetadata::doubtful_databases`].
+    #[serde(default, skip_serializing_if = "Doubts::is_empty")]
+    pub doubtful_databases: Doubts,
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,

@@ -68,6 +68,38 @@ fn unknown_kind_of_mark_still_marks_the_backup() {
 }
 
 #[test]
+fn unknown_doubt_keeps_the_backup_doubtful() {
+    let found = read(&json!({ "schema": 1, "doubtfulDatabases": { "a\n": "Newer", "b": "Git" } })).unwrap();
+    assert_eq!(found["doubtfulDatabases"], json!({ "a?": "Unknown", "b": "Git" }));
+    assert_eq!(found["changedDatabase"], "a?");
+
+    let found = read(&json!({ "schema": 1, "doubtfulDatabases": { "a": { "why": 1 } } })).unwrap();
+    assert!(found["changedDatabase"].is_string() && found["doubtfulDatabases"].is_null());
+}
+
+#[test]
+fn list_of_doubts_is_bounded_and_says_that_it_was_cut() {
+    let name = |number: u32| format!("{}{number}", "\"".repeat(200));
+    let mut recorded = BackupMetadata::new("data", Default::default());
+    for number in (0..500).rev() {
+        recorded.record_doubt(&name(number), holdfast_protocol::metadata::DoubtCause::Busy);
+    }
+    let first = recorded.changed_database.as_ref().unwrap();
+    assert!(first.ends_with("499") && recorded.doubtful_databases.contains_key(first));
+    assert_eq!(read(&json!(recorded)), Some(json!(recorded)));
+
+    let forged: serde_json::Map<_, _> = (0..500).map(|number| (name(number), json!("Busy"))).collect();
+    let forged = read(&json!({ "schema": 1, "doubtfulDatabases": forged })).unwrap();
+    for tag in [json!(recorded), forged] {
+        let doubts = &tag["doubtfulDatabases"];
+        assert!(
+            doubts.to_string().len() < 650 && doubts["…"].is_string(),
+            "{doubts}"
+        );
+    }
+}
+
+#[test]
 fn tag_with_another_schema_grants_no_user() {
     let found = read(&json!({ "schema": 2, "uid": 0, "safety": true })).unwrap();
     assert_eq!(found["uid"], Value::Null);

@@ -240,10 +240,15 @@ spec:
                         type: integer
                       changedDatabase:
                         description: >-
-                          A database file or disk image that was in use while the backup read the live
-                          volume, or a database whose log the backup lacks. The backup may be inconsistent.
+                          The largest database, Git repository or disk image whose copy in the backup may
+                          be inconsistent.
                         nullable: true
                         type: string
+                      doubtfulDatabases:
+                        additionalProperties:
+                          type: string
+                        description: "The cause for each such database: Busy, TooLarge, LogMissing, Tablespace, NetworkStorage, Paused, FileCopy, BlockDevice, Git or Unknown. Later versions can add causes. The name `…` stands for databases that are not listed."
+                        type: object
                       filesFailed:
                         default: 0
                         description: "Files and directories that are not in the backup: unreadable ones, as the policy's `errorHandling` allows, and those that the application replaced meanwhile."

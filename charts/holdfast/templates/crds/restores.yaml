@@ -1384,8 +1384,8 @@ spec:
                     type: object
                   changedDatabase:
                     description: >-
-                      A database file or disk image that was in use while the backup read the live
-                      volume, or a database whose log the backup lacks. The backup may be inconsistent.
+                      The largest database, Git repository or disk image whose copy in the backup may
+                      be inconsistent.
                     nullable: true
                     type: string
                   dataTime:

@@ -12,6 +12,7 @@ use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotSchedule, conditions, name
 pub use holdfast_cache::history::pvc_of_deleted as pvc_of;
 use holdfast_cache::keys::{ObjectKey, resolve};
 use holdfast_cache::standing;
+use holdfast_cache::views::SnapshotView;
 use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
 use holdfast_core::history::{Place, Standing};
@@ -101,6 +102,9 @@ pub struct Deletion {
     /// See [`snapshots::standing`].
     #[serde(skip)]
     pub standing: Standing,
+    /// The doubtful databases that the backup's own record does not accept.
+    #[serde(skip)]
+    pub doubts: holdfast_protocol::doubts::Doubts,
 }
 
 fn as_text<S: Serializer>(key: &Option<RepositoryKey>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -126,6 +130,7 @@ impl Deletion {
         };
 
         let cause = annotations.get(names::PRUNE_CAUSE).map(String::as_str);
+        let view = SnapshotView::from(snapshot);
         Self {
             kind: SNAPSHOT,
             name: snapshot.name_any(),
@@ -148,7 +153,8 @@ impl Deletion {
             deleted_by: deletion.and_then(|deletion| deletion.deleted_by.as_deref().cloned()),
             expires_at: None,
             held_since: None,
-            standing: snapshots::standing(snapshot),
+            standing: view.standing(None),
+            doubts: view.doubts(None),
             namespace,
         }
     }
@@ -191,6 +197,7 @@ impl Deletion {
             expires_at: Some(entry.spec.expires_at),
             held_since: entry.hold().map(|hold| hold.since),
             standing: standing::of_entry(entry, None),
+            doubts: standing::doubts_of_entry(entry, None),
         }
     }
 

@@ -1,15 +1,20 @@
 //! `kubectl holdfast accept`: records that a PVC or namespace is gone, lost its data or has no backups on purpose. It
 //! changes only labels and annotations, with the values that the operator has published (`docs/design/plugin.md#findings`).
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::health::{ProblemSeverity, PvcHealth};
 use holdfast_api::{ClusterRepository, Snapshot, SnapshotPolicy, names};
+use holdfast_cache::health::{PvcState, facts};
 use holdfast_cache::keys::ObjectKey;
+use holdfast_cache::views::SnapshotView;
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::KeepReason;
+use holdfast_protocol::doubts::UNLISTED;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::{Resource as _, ResourceExt as _};
@@ -24,6 +29,7 @@ use crate::client::kinds::Kind;
 use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::{MergePatch, RequestMode};
+use crate::client::text::printable;
 use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
@@ -56,7 +62,7 @@ pub struct Args {
     /// days. Re-creating the PVC is still an error.
     #[arg(long)]
     always: bool,
-    /// Accept only that a database changes during the PVC's backups, now and later. A loss stays open.
+    /// Accept only that the databases which the PVC's warning names may be inconsistent, now and later. A loss stays open.
     #[arg(long, conflicts_with_all = ["always", "loss"])]
     inconsistent: bool,
     /// Accept only the PVC's loss. Needed if the PVC also has a warning about a database.
@@ -382,7 +388,7 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
             text += &accept_lack_of_backups(connection, &observed, pvc).await?;
         }
 
-        // This label is permanent, so it must not be a side effect of accepting something else.
+        // This acceptance is permanent, so it must not be a side effect of accepting something else.
         if text.is_empty() && !args.loss && observed.may_be_inconsistent() {
             text += &accept_inconsistency(connection, name).await?;
         }
@@ -395,13 +401,63 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     }
 }
 
-/// Ends the warning about a changed database, also for later backups. A label on the PVC outlasts its policy.
+/// Accepts the databases that the PVC's warnings name, also for later backups. An annotation on the PVC outlasts its policy.
 async fn accept_inconsistency(connection: &Connection, name: &str) -> Result<String> {
-    let pvc = objects::get(connection, name).await?;
-    let effect = "may have an inconsistent database in its backups. Only a restore still warns about that";
-    let text = label(connection, &pvc, names::CONSISTENCY_OPTIONAL_LABEL, effect).await?;
-
+    let pvc: PersistentVolumeClaim = objects::get(connection, name).await?;
+    let (state, now) = (PvcState::of(&pvc), clock::now());
     let read = async || Observed::read(connection, name).await;
+
+    // The published warning can lag behind a backup that has just ended, so the names come from the Snapshots.
+    let observed = read().await?;
+    let views: Vec<_> = observed
+        .backups()
+        .map(|it| Arc::new(SnapshotView::from(it)))
+        .collect();
+    let mut by_repository = BTreeMap::<_, Vec<_>>::new();
+    for view in &views {
+        let group = by_repository.entry(view.recorded_repository()).or_default();
+        group.push(Arc::clone(view));
+    }
+    let mut doubts: BTreeMap<_, _> = by_repository
+        .values()
+        .filter_map(|views| facts(Some(&state), views, [], now).changed_database)
+        .flat_map(|evidence| evidence.doubts)
+        .collect();
+    let has_unlisted = doubts.remove(UNLISTED).is_some();
+
+    let object = format!("pvc/{name} -n {}", connection.namespace);
+    let accept_all = format!(
+        "To accept all of its databases, also later ones:\n    kubectl label {object} --overwrite {}=true",
+        names::CONSISTENCY_OPTIONAL_LABEL
+    );
+    let mut text = format!("No warning about PVC {name} names a database, so nothing was changed.\n");
+    if !doubts.is_empty() {
+        let earlier = facts(Some(&state), &views, [], now)
+            .history(now)
+            .accepted_databases();
+        let mut accepted = earlier.map(|(_, names)| names).unwrap_or_default();
+        accepted.0.extend(doubts.keys().cloned());
+        ensure!(
+            accepted.fits(),
+            "nothing was changed, because PVC {name} has too many databases to accept by name. {accept_all}"
+        );
+
+        let key = names::INCONSISTENCY_ACCEPTED;
+        let patch = MergePatch::annotation(key, serde_json::to_string(&accepted)?).if_uid(&state.uid);
+        objects::patch::<PersistentVolumeClaim>(connection, name, &patch, RequestMode::Persist).await?;
+        text = format!(
+            "Backups of PVC {name} may have inconsistent copies of {}. Only a restore still warns about that. To undo \
+             this:\n    kubectl annotate {object} {key}-\n",
+            printable(&accepted.0.into_iter().collect::<Vec<_>>().join(" and "))
+        );
+    }
+
+    if has_unlisted {
+        return Ok(format!(
+            "{text}The warning stays, because the newest backup of PVC {name} may have doubtful databases that it does \
+             not list. {accept_all}\n"
+        ));
+    }
     wait_for("confirmed the acceptance", read, |now| !now.may_be_inconsistent()).await?;
     Ok(text)
 }

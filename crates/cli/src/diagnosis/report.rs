@@ -12,7 +12,7 @@ use holdfast_api::{RepositoryReplication, Snapshot, SnapshotPolicy, SnapshotSche
 use holdfast_cache::health::PvcState;
 use holdfast_cache::history::LiveObjects;
 use holdfast_cache::views::SnapshotView;
-use holdfast_core::history::{Grade, Place};
+use holdfast_core::history::{Flaw, Grade, Place};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -286,10 +286,13 @@ fn add_held(row: &mut PvcRow, pvc: &ObjectName, index: &Index<'_>) {
     held.retain(|backup| backup.policy == row.policy || backup.policy.as_deref().and_then(policy).is_none());
     row.held = held.iter().filter_map(|backup| backup.started_at).collect();
 
-    let accepts = index.pvc_state(pvc).is_some_and(|pvc| pvc.accepts_inconsistency);
-    let good = held
-        .iter()
-        .filter(|backup| backup.standing.accepting_inconsistency(accepts).is_good());
+    let state = index.pvc_state(pvc);
+    let accepts = |name: &String| state.as_ref().is_some_and(|pvc| pvc.accepts(name));
+    let good = held.iter().filter(|backup| {
+        backup.standing.is_in_history()
+            && backup.standing.flaw != Some(Flaw::Misdated)
+            && backup.doubts.keys().all(accepts)
+    });
     row.good
         .extend(good.clone().filter_map(|backup| backup.started_at));
     if row.last_good.is_none()

@@ -160,20 +160,17 @@ pub async fn wait_for_run(
 
 /// Prints the warning that `doctor` has after this backup, unless a user has accepted it.
 fn warn_if_database_changed(snapshot: &Snapshot) {
-    let Some((pvc, file)) = snapshots::pvc(snapshot).zip(snapshots::changed_database(snapshot)) else {
+    let doubts = SnapshotView::from(snapshot).doubts(None);
+    let (Some(pvc), false) = (snapshots::pvc(snapshot), doubts.is_empty()) else {
         return;
     };
-    let record = SnapshotView::from(snapshot).provenance();
-    if record.is_some_and(|record| record.inconsistency_accepted_on.is_some()) {
-        return;
-    }
 
     let accept = Command::new("accept")
         .arg(format!("pvc/{pvc}"))
         .flag("--inconsistent");
     transcript::warn(&format!(
-        "{} If you do not need this database:\n    {}",
-        inconsistency_warning(pvc, &printable(file)),
+        "{} If you do not need that data:\n    {}",
+        printable(&inconsistency_warning(pvc, &doubts)),
         accept.namespace(snapshot.namespace().unwrap_or_default())
     ));
 }

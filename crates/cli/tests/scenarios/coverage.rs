@@ -306,6 +306,47 @@ async fn restores_that_fill_a_storage_quota_together_do_not_wait_for_each_other(
 }
 
 #[tokio::test(start_paused = true)]
+async fn application_that_starts_as_root_is_protected_without_a_question() {
+    for (flags, user) in [
+        ("", "User: the owner of the files"),
+        (" --allow-root shop", "User: root"),
+    ] {
+        let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+        env.put(
+            "pods/wiki-0",
+            json!({ "spec": { "securityContext": { "runAsUser": 0 } } }),
+        );
+        env.settle().await;
+        let output = env.ok(&format!("protect deployment/wiki{flags}")).await;
+        output.assert_has(user).assert_has("succeeded");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn root_application_whose_files_no_other_user_can_read_gets_the_way_to_root() {
+    let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+    env.put(
+        "pods/wiki-0",
+        json!({ "spec": { "securityContext": { "runAsUser": 0 } } }),
+    );
+    env.settle().await;
+    env.set_fault(
+        super::Op::Backup,
+        super::Fault::Fail(
+            holdfast_protocol::outcome::FailureClass::SourceUnreadable,
+            "cannot read b",
+        ),
+    );
+
+    let output = env.run("protect deployment/wiki").await;
+    assert_ne!(output.code, 0, "{output}");
+    output
+        .assert_has("To back up as root")
+        .assert_has(names::PRIVILEGED_MOVERS)
+        .assert_has("--privileged");
+}
+
+#[tokio::test(start_paused = true)]
 async fn tenant_protects_its_first_pvc_in_a_shared_repository_without_flags() {
     let env = TestEnv::unprotected(&["shop"], &["data"]).await;
     env.settle().await;

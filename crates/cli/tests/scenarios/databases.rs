@@ -3,6 +3,7 @@
 
 mod doubtful;
 
+use holdfast_api::names;
 use serde_json::json;
 
 use super::TestEnv;
@@ -146,4 +147,86 @@ async fn warning_and_loss_are_accepted_separately() {
             assert_eq!(env.findings("").await, [remaining]);
         }
     }
+}
+
+/// Sets the label that accepts every database of the PVC.
+async fn accept_all(env: &TestEnv) {
+    let labels = json!({ names::CONSISTENCY_OPTIONAL_LABEL: "true" });
+    env.put(
+        "persistentvolumeclaims/data",
+        json!({ "metadata": { "labels": labels } }),
+    );
+    env.settle().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn acceptance_covers_only_the_databases_that_it_names() {
+    const ACCEPT: &str = "accept pvc/data --inconsistent";
+    let env = TestEnv::protected().await;
+    env.ok(ACCEPT).await.assert_has("nothing was changed");
+
+    env.set_files("data", &[("cache.busy", GIB)]);
+    env.ok("backup wiki")
+        .await
+        .assert_has("cache.busy never stood still");
+    env.ok(ACCEPT).await.assert_has("cache.busy");
+    env.ok(ACCEPT).await.assert_has("nothing was changed");
+    assert_eq!(env.findings("").await, [""; 0]);
+
+    env.set_files(
+        "data",
+        &[("cache.busy", GIB), ("orders.busy", 8192), ("users.busy", 8192)],
+    );
+    const OPEN: &str = "because orders.busy and users.busy never";
+    env.ok("backup wiki").await.assert_has(OPEN);
+    assert_eq!(env.findings("").await, [WARNING]);
+    env.ok(ACCEPT)
+        .await
+        .assert_has("cache.busy and orders.busy and users.busy");
+    assert_eq!(env.findings("").await, [""; 0]);
+
+    let annotations = json!({ names::INCONSISTENCY_ACCEPTED: null });
+    env.put(
+        "persistentvolumeclaims/data",
+        json!({ "metadata": { "annotations": annotations } }),
+    );
+    env.settle().await;
+    env.ok("backup wiki")
+        .await
+        .assert_has("because cache.busy and orders.busy");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_label_covers_databases_that_a_backup_does_not_list() {
+    let env = TestEnv::protected().await;
+    let paths: Vec<_> = (0..300).map(|number| format!("users/{number}.busy")).collect();
+    let files: Vec<_> = paths.iter().map(|path| (path.as_str(), GIB)).collect();
+    env.set_files("data", &files);
+    env.ok("backup wiki").await.assert_has("does not list");
+
+    for _ in 0..2 {
+        let output = env.ok("accept pvc/data --inconsistent").await;
+        output
+            .assert_has("The warning stays")
+            .assert_has(names::CONSISTENCY_OPTIONAL_LABEL);
+        assert_eq!(env.findings("").await, [WARNING]);
+    }
+    accept_all(&env).await;
+    assert_eq!(env.findings("").await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_does_not_cover_a_backup_that_recorded_only_its_largest_database() {
+    let (env, name) = with_busy_database().await;
+    let stats = json!({ "doubtfulDatabases": null });
+    env.put(
+        &format!("snapshots/{name}"),
+        json!({ "status": { "stats": stats } }),
+    );
+    env.settle().await;
+
+    env.ok("accept pvc/data --inconsistent").await.assert_has(FILE);
+    assert_eq!(env.findings("").await, [WARNING]);
+    env.ok("backup wiki").await;
+    assert_eq!(env.findings("").await, [""; 0]);
 }

@@ -9,16 +9,19 @@
 //! `Vanished`. A changed database ends with a backup that has none, or when it is accepted. A backup is blocked while
 //! it waits for a user, or for longer than [`MAX_WAIT`]. Hooks are missing until they are added or that is accepted.
 
+mod databases;
 mod loss;
 pub mod overdue;
 pub mod stopped;
 
 pub use crate::history::{Backup, Volume, covering};
+pub use databases::inconsistency_warning;
 
 use crate::history::{self, Flaw, History, Sizes};
 use crate::reasons::{Reason, Severity};
 use crate::schedule::Timetable;
 use crate::units;
+use holdfast_protocol::doubts::Doubts;
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a missing PVC or namespace is an error if no policy names it.
@@ -148,8 +151,8 @@ pub struct Evidence {
     pub snapshot: Option<String>,
     /// The name of a Restore.
     pub restore: Option<String>,
-    /// For a changed database: the path of one of its files.
-    pub file: Option<String>,
+    /// For a changed database: those that no user has accepted.
+    pub doubts: Doubts,
     /// For overdue backups: the schedule or its policy is absent, or newer than the first missed run.
     pub is_schedule_replaced: bool,
     /// For overdue backups: the flaw of the newest backup.
@@ -269,21 +272,9 @@ impl Problem {
             (Kind::Stopped, _) => {
                 format!("Backups of PVC {pvc} stopped at {since:.0}. It no longer has a policy.")
             }
-            (Kind::Inconsistent, _) => {
-                inconsistency_warning(pvc, self.evidence.file.as_deref().unwrap_or_default())
-            }
+            (Kind::Inconsistent, _) => inconsistency_warning(pvc, &self.evidence.doubts),
         }
     }
-}
-
-/// Says why the newest backup of `pvc` may have an inconsistent database `file`, and what to do. This is one sentence,
-/// because `status` shows only the first.
-#[must_use]
-pub fn inconsistency_warning(pvc: &str, file: &str) -> String {
-    format!(
-        "The newest backup of PVC {pvc} may be inconsistent because {file} was in use during the backup or the backup \
-         lacks a database's log; to avoid that, back up a dump, or a VolumeSnapshot that includes the log (see docs/database.md)."
-    )
 }
 
 /// The health of one PVC.

@@ -2,7 +2,7 @@
 //!
 //! `holdfast_cache::standing` builds a [`Standing`] from a Snapshot, an entry of the recycle bin or a listing.
 
-use super::{Backup, Provenance};
+use super::Backup;
 use jiff::{SignedDuration, Timestamp};
 
 /// The largest difference between two machines' clocks that counts as normal.
@@ -99,29 +99,12 @@ impl Standing {
             && (self.flaw.is_none() || other.flaw.is_some() || other.rank() < Grade::Partial)
             && (self.place != Place::Vanished || other.place == Place::Vanished)
     }
-
-    /// The standing for a PVC that has or lacks the label `consistency-optional`.
-    #[must_use]
-    pub fn accepting_inconsistency(mut self, accepts: bool) -> Self {
-        self.flaw.take_if(|flaw| accepts && *flaw == Flaw::Inconsistent);
-        self
-    }
 }
 
 /// Whether `time` is so far ahead of `now` that the clock which recorded it must have been wrong.
 #[must_use]
 pub fn is_future(time: Timestamp, now: Timestamp) -> bool {
     time.duration_since(now) >= MAX_SKEW
-}
-
-impl Flaw {
-    /// The flaw of a backup. `record` is read only if a database has changed, because parsing it is slow.
-    #[must_use]
-    pub fn of(is_misdated: bool, has_changed_database: bool, record: Option<&str>) -> Option<Self> {
-        let accepted_on = || Provenance::parse(record?)?.inconsistency_accepted_on;
-        let inconsistent = (has_changed_database && accepted_on().is_none()).then_some(Self::Inconsistent);
-        is_misdated.then_some(Self::Misdated).or(inconsistent)
-    }
 }
 
 impl Backup {

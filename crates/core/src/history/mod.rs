@@ -5,6 +5,7 @@
 //! whether it can be read, and [`choice::choose`] picks from it.
 
 pub mod choice;
+mod databases;
 mod exempt;
 mod grade;
 mod lineages;
@@ -14,6 +15,7 @@ mod pvc;
 mod record;
 mod runs;
 
+pub use databases::{AcceptedDatabases, open_doubts};
 pub use exempt::Exemptions;
 pub use grade::{Flaw, Grade, Place, Standing, is_future};
 pub use origin::Origin;
@@ -78,8 +80,10 @@ pub struct Volume {
     pub created_at: Timestamp,
     /// Whether a user has accepted every drop in size. `None` if the PVC has no such label.
     pub size_varies: Option<bool>,
-    /// Likewise, whether a user has accepted inconsistent databases.
+    /// Likewise, whether a user has accepted every inconsistent database.
     pub accepts_inconsistency: Option<bool>,
+    /// The databases that a user has accepted by name. `None` if the PVC has no such annotation.
+    pub accepted_databases: Option<AcceptedDatabases>,
     pub provenance: Provenance,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Tags, annotations and statuses all hold the same JSON text.
 
+use super::AcceptedDatabases;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_with::skip_serializing_none;
@@ -78,8 +79,10 @@ pub struct Provenance {
     pub files_digest: Option<String>,
     /// For a backup: when the operator requested it, which dates it if the node's clock was ahead.
     pub requested_at: Option<Timestamp>,
-    /// For a backup: the UID of the PVC on which a user has accepted inconsistent databases.
+    /// For a backup: the UID of the PVC on which a user has accepted every inconsistent database.
     pub inconsistency_accepted_on: Option<String>,
+    /// For a backup: the UID of the PVC on which a user has accepted some by name, and their names.
+    pub accepted_databases: Option<(String, AcceptedDatabases)>,
 }
 
 impl Provenance {
@@ -96,6 +99,10 @@ impl Provenance {
             && self.size_varies_on.as_deref().is_none_or(is_uid)
             && self.given_up.len() <= MAX_GIVEN_UP
             && self.inconsistency_accepted_on.as_deref().is_none_or(is_uid)
+            && self
+                .accepted_databases
+                .iter()
+                .all(|(uid, names)| is_uid(uid) && names.fits())
             && self.files_digest.as_deref().is_none_or(is_uid)
             && self.policy.as_deref().is_none_or(is_policy_name)
     }

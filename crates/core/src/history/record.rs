@@ -5,7 +5,7 @@
 
 use super::lineages::{GivenUp, is_comparable};
 use super::provenance::MAX_GIVEN_UP;
-use super::{History, Lineage, Provenance, Restored};
+use super::{AcceptedDatabases, History, Lineage, Provenance, Restored};
 use crate::retention::shrink::shrank;
 use jiff::Timestamp;
 use std::cmp::Reverse;
@@ -36,9 +36,22 @@ impl History {
                     |record| &record.inconsistency_accepted_on,
                 )
                 .cloned(),
+            accepted_databases: self.accepted_databases(),
             given_up: latest(given_up),
             ..volume.provenance.clone()
         })
+    }
+
+    /// The UID of the PVC that names accepted databases, and their names. A later PVC inherits them as it does a label.
+    #[must_use]
+    pub fn accepted_databases(&self) -> Option<(String, AcceptedDatabases)> {
+        let volume = self.volume.as_ref()?;
+        let own = &volume.provenance.pvc_uid;
+        if let Some(names) = &volume.accepted_databases {
+            return Some((own.clone(), names.clone()));
+        }
+        let recorded = self.newest()?.provenance.as_ref()?.accepted_databases.clone();
+        recorded.filter(|(uid, _)| uid != own)
     }
 
     /// The record for the volume after a whole restore of a backup, whose own record is `source`. `overwrites` is false

@@ -196,7 +196,7 @@ reasons! {
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and stays `Ready`.";
         HooksMissing: Error, Edit(Policy, "add spec.hooks"), "A policy was [recovered](../disaster-recovery.md#get-the-protection-back) without its hooks. It still backs up, but its backups can be inconsistent or have an old dump. Add the hooks, or run `kubectl holdfast accept policy/NAME`.";
         BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
-        DatabaseChanged: Warning, NoCommand, "A database or a block device was in use while the PVC's newest backup read the live volume, or the backup lacks a database's log, so that backup may be inconsistent. [Back up a dump or a VolumeSnapshot](../database.md), keep the log in the backup, add hooks, or accept the warning.";
+        DatabaseChanged: Warning, NoCommand, "The PVC's newest backup may lack a sound copy of a database, a Git repository or a block device. The message names each one, with the cause and [a remedy](../database.md). If you do not need them, accept the warning.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no good backup for two scheduled runs and 15 minutes. A backup that may be inconsistent, or is dated in the future, does not count. Check the latest Snapshot.";
     }
     "Backups" {

@@ -29,7 +29,7 @@ use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
 use holdfast_api::{names, source_options};
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::SnapshotId;
-use holdfast_protocol::metadata::{PROTECTION_TAG, VolumeRead};
+use holdfast_protocol::metadata::{DoubtCause, PROTECTION_TAG, VolumeRead};
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
 use holdfast_runtime::condition_set::{ConditionSet, State};
 use holdfast_runtime::queue::Next;
@@ -471,9 +471,12 @@ async fn describe_job(
 
     let is_block = metadata.volume.as_ref().is_some_and(|volume| volume.is_block());
     let has_hooks = policy.hooks.iter().any(|hooks| *hooks != Default::default());
-    let is_unguarded = metadata.read == Some(VolumeRead::Live) && !has_hooks && !metadata.safety;
-    let is_in_use = is_block && is_unguarded && !workloads.using(pvc).await?.is_empty();
-    metadata.changed_database = is_in_use.then(|| "disk.img".to_owned());
+    // A hook that only flushes does not stop the writes.
+    let is_paused = keeps_application_paused(view, policy);
+    let is_unguarded = metadata.read == Some(VolumeRead::Live) && !is_paused;
+    if is_block && is_unguarded && !workloads.using(pvc).await?.is_empty() {
+        metadata.record_doubt("disk.img", DoubtCause::BlockDevice);
+    }
 
     let protection =
         protection::record(&ctx.cache, inputs).map(|record| (PROTECTION_TAG.to_owned(), record.encode()));
@@ -487,7 +490,7 @@ async fn describe_job(
         known: super::known::snapshots(ctx, repository, view, &source),
         check_journal_replay: false,
         has_hooks,
-        is_paused: keeps_application_paused(view, policy),
+        is_paused,
         source,
         tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),

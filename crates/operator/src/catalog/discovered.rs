@@ -207,6 +207,9 @@ pub fn ready_patch(
     if let Some(file) = &listed.metadata.changed_database {
         patch["stats"]["changedDatabase"] = json!(file);
     }
+    if !listed.metadata.doubtful_databases.is_empty() {
+        patch["stats"]["doubtfulDatabases"] = json!(listed.metadata.doubtful_databases);
+    }
     if let Some(resolved) = &listed.metadata.resolved {
         patch["source"] = json!(crate::jobs::volumes::recorded::source(resolved));
     }

@@ -9,7 +9,7 @@ use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, before_move, other_names, search};
 use holdfast_protocol::chunks::{self, ListedMetadata};
-use holdfast_protocol::metadata::{BackupMetadata, PROTECTION_TAG, VolumeRead};
+use holdfast_protocol::metadata::{BackupMetadata, DoubtCause, PROTECTION_TAG, VolumeRead};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{
     DELETED_EXAMPLES_LIMIT, Existing, ExpectedChanges, RestoreItem, SnapshotQuery,
@@ -315,11 +315,9 @@ impl Mover<'_> {
             );
         }
         if tag.read == Some(VolumeRead::Live) {
-            tag.changed_database = self
-                .files
-                .keys()
-                .find(|name| name.ends_with(BUSY_SUFFIX))
-                .cloned();
+            for name in self.files.keys().filter(|name| name.ends_with(BUSY_SUFFIX)) {
+                tag.record_doubt(name, DoubtCause::Busy);
+            }
         }
         let backup = StoredBackup {
             id: id_of(&json!([self.spec.cluster, item.uid])),
@@ -339,7 +337,7 @@ impl Mover<'_> {
             "dataTime": backup.data_time(), "sizeBytes": backup.size(), "bytesNew": backup.size(),
             "filesNew": backup.files.len(), "filesModified": 0, "filesUnchanged": 0,
             "firstOfSource": backups.iter().all(|other| other.source != backup.source),
-            "changedDatabase": tag.changed_database,
+            "changedDatabase": tag.changed_database, "doubtfulDatabases": tag.doubtful_databases,
             "incomplete": tag.incomplete, "resolved": backup.resolved(),
         });
         backups.push(backup);

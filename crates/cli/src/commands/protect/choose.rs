@@ -13,17 +13,17 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus};
 pub use crate::backups::retention::describe as describe_retention;
 use crate::protection::schedule::is_more_than_daily;
 
-/// Whether the containers that write to the PVC may run as root, or run as several users. `None` if neither a pod nor a
-/// workload's template has such a container.
+/// How the containers that write to the PVC get access to its files. `None` if neither a pod nor a workload's template has
+/// such a container.
 ///
 /// Pods take precedence over templates, because their status can show a user that only the image sets.
-pub fn may_need_root(pods: &[Pod], applications: &[Application], pvc: &str) -> Option<bool> {
+pub fn access(pods: &[Pod], applications: &[Application], pvc: &str) -> Option<FileAccess> {
     let running: Vec<_> = pods
         .iter()
         .filter_map(|pod| Some((pod.spec.as_ref()?, pod.status.as_ref())))
         .collect();
-    if let Some(needs_root) = writers_may_need_root(&running, pvc) {
-        return Some(needs_root);
+    if let Some(access) = access_of_writers(&running, pvc) {
+        return Some(access);
     }
 
     let templates: Vec<PodSpec> = applications
@@ -31,18 +31,19 @@ pub fn may_need_root(pods: &[Pod], applications: &[Application], pvc: &str) -> O
         .filter_map(|application| application.pod_with(pvc))
         .collect();
     let planned: Vec<_> = templates.iter().map(|spec| (spec, None)).collect();
-    writers_may_need_root(&planned, pvc)
+    access_of_writers(&planned, pvc)
 }
 
-fn writers_may_need_root(pods: &[(&PodSpec, Option<&PodStatus>)], pvc: &str) -> Option<bool> {
+fn access_of_writers(pods: &[(&PodSpec, Option<&PodStatus>)], pvc: &str) -> Option<FileAccess> {
     let pods = pods.iter().copied();
-    Some(match file_access(pods.clone(), pvc)? {
-        FileAccess::OneUser => false,
-        FileAccess::ByOwner => true,
-        // `Root` also stands for an unknown user that the image sets, which `runAsNonRoot` proves not to be root.
-        FileAccess::Root => {
-            file_access(pods.filter(|(spec, _)| !forbids_root(spec)), pvc) == Some(FileAccess::Root)
-        }
+    let access = file_access(pods.clone(), pvc)?;
+    // `Root` also stands for an unknown user that the image sets, which `runAsNonRoot` proves not to be root.
+    let unrestricted = file_access(pods.filter(|(spec, _)| !forbids_root(spec)), pvc);
+    let is_never_root = access == FileAccess::Root && unrestricted != Some(FileAccess::Root);
+    Some(if is_never_root {
+        FileAccess::OneUser
+    } else {
+        access
     })
 }
 
@@ -128,6 +129,10 @@ fn count_of<'a>(retention: &'a mut Retention, period: &str) -> Option<&'a mut Op
 mod tests {
     use super::*;
     use serde_json::{from_value, json};
+
+    fn may_need_root(pods: &[Pod], applications: &[Application], pvc: &str) -> Option<bool> {
+        access(pods, applications, pvc).map(|access| access != FileAccess::OneUser)
+    }
 
     #[test]
     fn root_may_be_needed_unless_all_writers_share_another_user() {

@@ -20,7 +20,8 @@ use crate::protection::{persistent_cache, schedule};
 use crate::recovery::protection::note_missing_hooks;
 use crate::workloads::pvc_group::Group;
 
-pub const LIVE_COPY_WARNING: &str = "Files that change during a backup can be inconsistent. A database needs a snapshot or a dump, unless it is SQLite in WAL mode that stays open.";
+pub const LIVE_COPY_WARNING: &str =
+    "Most databases need no set-up. A backup warns if it recognizes one and cannot get a sound copy of it.";
 const UNSYNCED_WRITES_WARNING: &str =
     "As after a power failure, a backup can lack recent writes that the application has not synced.";
 
@@ -185,8 +186,15 @@ fn choose_user(
     let may_need_root = needs.contains(&Some(true));
     let is_unknown = needs.contains(&None);
 
+    // Most images that start as root give their files to one user, whom the backup finds. Only a backup can tell, so it
+    // comes before any question. `--all` asks once instead, because many backups could fail.
+    let tries_owner = may_need_root
+        && !args.all
+        && !state.allows_root
+        && !args.namespaces.allow_root.contains(&state.namespace)
+        && !pvcs.iter().any(|pvc| state.has_sign_of_several_owners(pvc));
     // Root can read the files of any application that is deployed later, but that alone is no reason to ask for it.
-    let prefers_root = may_need_root || (is_unknown && state.allows_root);
+    let prefers_root = (may_need_root && !tries_owner) || (is_unknown && state.allows_root);
     // A tenant's namespace alone cannot allow root for Jobs in the operator's namespace.
     let requests_root = args
         .privileged
@@ -194,6 +202,8 @@ fn choose_user(
 
     let description = if requests_root {
         "root"
+    } else if tries_owner {
+        "the owner of the files. If only root can read them all, the backup fails and says what an administrator must do"
     } else if may_need_root {
         "not root"
     } else if is_unknown && args.privileged.is_none() {

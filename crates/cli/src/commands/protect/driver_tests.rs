@@ -9,7 +9,7 @@ const NFS: &str = "nfs.csi.k8s.io";
 const LONGHORN: &str = "driver.longhorn.io";
 const POLICY: &str = "snapshotpolicies/wiki";
 const POINT_IN_TIME: &str = "point-in-time";
-const LIVE_WARNING: &str = "Files that change during a backup can be inconsistent";
+const LIVE_WARNING: &str = "Most databases need no set-up";
 
 /// The application `wiki` on the default class `standard`, whose driver has the default VolumeSnapshotClass `first`.
 async fn on(driver: &str, parameters: Value) -> TestEnv {

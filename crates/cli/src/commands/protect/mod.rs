@@ -96,7 +96,8 @@ pub struct Args {
     /// How to read the volume. Defaults to snapshot if its storage can capture a point in time, and else direct.
     #[arg(long, value_name = "METHOD", value_enum, ignore_case = true)]
     copy_method: Option<CopyMethodArg>,
-    /// Whether to back up as root, which the namespace must allow. Defaults to true if the application may need it.
+    /// Whether to back up as root, which the namespace must allow. By default, an application that starts as root gets
+    /// such backups only if the namespace allows them.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     privileged: Option<bool>,
     #[command(flatten)]

@@ -65,7 +65,7 @@ pub async fn obtain_consent(
         problem.push_str(&format!(
             ", but the application of PVC {pvcs} may write files as root or as several users"
         ));
-        alternative = "\nIf one user other than root owns all files, as with PostgreSQL, add --privileged=false instead.";
+        alternative = "\nIf one user other than root owns all files, add --privileged=false instead.";
     }
 
     if args.flags.dry_run.is_some() {

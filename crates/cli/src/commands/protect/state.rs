@@ -10,6 +10,7 @@ use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_core::command::Command;
+use holdfast_core::restore::FileAccess;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::{Resource, ResourceExt as _};
 
@@ -122,15 +123,24 @@ impl NamespaceState {
     /// Whether the PVC's files may need root, judged by its application or else by its backups. `None` if
     /// neither tells.
     pub fn may_need_root(&self, pvc: &str) -> Option<bool> {
-        if let Some(needs_root) = choose::may_need_root(&self.pods, &self.inventory.applications, pvc) {
-            return Some(needs_root);
+        match choose::access(&self.pods, &self.inventory.applications, pvc) {
+            Some(access) => Some(access != FileAccess::OneUser),
+            None => self.has_backup_that_needs_root(pvc).then_some(true),
         }
+    }
 
+    /// Whether the PVC's application or its backups show that one user other than root cannot own all files.
+    pub fn has_sign_of_several_owners(&self, pvc: &str) -> bool {
+        choose::access(&self.pods, &self.inventory.applications, pvc) == Some(FileAccess::ByOwner)
+            || self.has_backup_that_needs_root(pvc)
+    }
+
+    fn has_backup_that_needs_root(&self, pvc: &str) -> bool {
         let mut backups = self
             .inventory
             .iter::<Snapshot>()
             .filter(|snapshot| snapshots::pvc(snapshot) == Some(pvc));
-        backups.any(restore_needs_root).then_some(true)
+        backups.any(restore_needs_root)
     }
 
     /// Fails if a backup that reads the live volume could never start, because an application has a PVC to itself.

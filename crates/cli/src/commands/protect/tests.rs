@@ -343,12 +343,12 @@ fn nightly_backups_to_a_shared_repository_get_a_persistent_cache_with_the_same_e
 
     for (field, value, expected) in [
         ("engine", json!("Kopia"), chosen),
-        ("engine", json!("Restic"), "Verifies: weekly\nFiles"),
-        ("backend", volume, "Verifies: weekly\nFiles"),
+        ("engine", json!("Restic"), "Verifies: weekly\nMost"),
+        ("backend", volume, "Verifies: weekly\nMost"),
         (
             "moverDefaults",
             json!({ "cache": { "mode": "Ephemeral" } }),
-            "Verifies: weekly\nFiles",
+            "Verifies: weekly\nMost",
         ),
     ] {
         let mut shared =

@@ -195,10 +195,11 @@ async fn namespace_may_have_surrounding_spaces() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn application_that_runs_as_root_gets_a_button_instead_of_a_flag() {
+async fn application_of_several_users_gets_a_button_instead_of_a_flag() {
     let env = TestEnv::unprotected(&["shop"], &["data"]).await;
-    let root = json!({ "spec": { "securityContext": { "runAsUser": 0 } } });
-    env.put("pods/wiki-0", root);
+    let mut spec = env.get("pods/wiki-0")["spec"].take();
+    spec["securityContext"]["runAsUser"] = json!(999);
+    env.put("pods/helper", json!({ "spec": spec }));
     env.settle().await;
     with_tasks(env, async |live| {
         live.act("protect?ns=shop&source=data", "").await;

@@ -233,13 +233,13 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
             })),
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
         Some(kind) if kind == Kind::Inconsistent || (kind == Kind::Late && is_busy) => {
-            let note = "add a hook that writes a dump and exclude the database, or set copyMethod: Snapshot";
+            let note = "add hooks that pause the application, or that write a dump, and exclude what they dump";
             let accept = Command::new("accept")
                 .object(&volume.pvc())
                 .flag("--inconsistent");
             finding
                 .with(owner.map(|policy| kubectl::edit(&policy, note)))
-                .with([Step::new(accept, "or, if you do not need this database")])
+                .with([Step::new(accept, "or, if you do not need that data")])
         }
         // The usual remedy, another backup, would upload the same data beside the running one.
         Some(Kind::Late) if let Some(running) = evidence(volume, problem) => {

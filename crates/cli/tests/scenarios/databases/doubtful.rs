@@ -267,18 +267,32 @@ async fn populator_with_a_time_or_an_offset_does_not_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn acceptance_of_inconsistency_outlasts_the_cluster() {
-    let old = protected().await;
-    old.ok("accept pvc/data --inconsistent").await;
-    back_up(&old, "wiki", "a.busy").await;
+    for is_by_name in [true, false] {
+        let old = protected().await;
+        if is_by_name {
+            back_up(&old, "wiki", "a.busy").await;
+            old.ok("accept pvc/data --inconsistent").await;
+        } else {
+            super::accept_all(&old).await;
+        }
+        back_up(&old, "wiki", "a.busy").await;
 
-    let env = rebuilt(&old).await;
-    populate(&env, "data", json!({}));
-    env.settle().await;
-    assert_eq!(files(&env, "data"), "a.busy");
+        let env = rebuilt(&old).await;
+        populate(&env, "data", json!({}));
+        env.settle().await;
+        assert_eq!(files(&env, "data"), "a.busy");
 
-    assert!(!env.ok("backup wiki").await.text.contains("may be inconsistent"));
-    env.settle().await;
-    assert!(!env.run("doctor").await.text.contains("DatabaseChanged"));
+        assert!(!env.ok("backup wiki").await.text.contains("may be inconsistent"));
+        env.settle().await;
+        assert!(!env.run("doctor").await.text.contains("DatabaseChanged"));
+
+        // The new PVC adds to what it has inherited.
+        env.set_files("data", &[("a.busy", 1 << 30), ("b.busy", 1 << 30)]);
+        let warns = async || env.ok("backup wiki").await.text.contains("may be inconsistent");
+        assert_eq!(warns().await, is_by_name);
+        env.ok("accept pvc/data --inconsistent").await;
+        assert!(!warns().await);
+    }
 }
 
 /// The PVCs `data` and `db`, whose last run has `friday` only for `data`, unless it `is_complete`.

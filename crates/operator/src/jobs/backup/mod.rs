@@ -673,6 +673,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
         restore_needs_root: taken.restore_needs_root,
         unapplied_ignore_files: taken.unapplied_ignore_files.clone(),
         changed_database: taken.changed_database.clone(),
+        doubtful_databases: taken.doubtful_databases.clone(),
     }
 }
 

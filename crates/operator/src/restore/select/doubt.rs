@@ -61,7 +61,12 @@ pub fn observe(
     for doubt in &choice.doubts {
         let pvc = key(&doubt.backup.pvc);
         let is_open = match (doubt.kind, ctx.cache.pvc(&pvc)) {
-            (DoubtKind::Inconsistent, state) => state.is_none_or(|it| !it.accepts_inconsistency),
+            (DoubtKind::Inconsistent, state) => {
+                let chosen = choice.run.get(&pvc.name).map(|entry| &entry.backup.id);
+                let views = ctx.cache.snapshots_of_pvc(&pvc, &Default::default());
+                let view = views.iter().find(|view| view.snapshot_id() == chosen);
+                view.is_none_or(|view| !view.doubts(state.as_deref()).is_empty())
+            }
             _ => !is_accepted(ctx, &pvc, doubt.backup.started_at()),
         };
         let text = doubt.kind.describe(&pvc.name).filter(|_| is_open);

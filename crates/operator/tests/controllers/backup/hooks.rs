@@ -144,11 +144,11 @@ impl Test {
 }
 
 #[tokio::test(start_paused = true)]
-async fn live_device_of_a_running_pod_is_doubtful_without_hooks() {
+async fn live_device_of_a_running_pod_is_doubtful_unless_hooks_pause_it() {
     for (method, before, after, phase, is_doubtful) in [
         ("Direct", &[][..], &[][..], "Running", true),
         ("Direct", &[], &[], "Succeeded", false),
-        ("Direct", &["flush"], &[], "Running", false),
+        ("Direct", &["flush"], &[], "Running", true),
         ("Direct", &["freeze"], &["thaw"], "Running", false),
         ("Snapshot", &[], &[], "Running", false),
     ] {
@@ -166,7 +166,7 @@ async fn live_device_of_a_running_pod_is_doubtful_without_hooks() {
         let item = &crate::jobs::pod_fields::work(&job)["operation"]["backup"]["items"][0];
         let tag = item["tags"]["kopiur-meta"].as_str().unwrap();
         assert_eq!(
-            tag.contains(r#""changedDatabase":"disk.img""#),
+            tag.contains(r#""doubtfulDatabases":{"disk.img":"BlockDevice"}"#),
             is_doubtful,
             "{item}"
         );

@@ -64,7 +64,7 @@ fn pvcs_are_grouped_by_their_only_workload_under_unused_names() {
         ["db=db-0,db-1", "gallery=photos,config", "db-2=db", "media=media"]
     );
     let text = plan::describe(&[plan], crate::terminal::output::Output::Table);
-    assert_eq!(text.matches("can be inconsistent").count(), 1, "{text}");
+    assert_eq!(text.matches("need no set-up").count(), 1, "{text}");
 }
 
 #[test]
