@@ -16,7 +16,7 @@ mod sqlite;
 use super::{live_item, taken};
 use crate::bucket::Bucket;
 use crate::restores::restore_item;
-use crate::support::{Fixture, random_bytes};
+use crate::support::{Fixture, Run, random_bytes};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
@@ -37,9 +37,19 @@ struct Backup {
 
 impl Backup {
     fn take(fixture: &Fixture, item: BackupItem, commits: u64) -> Self {
-        let run = fixture.run(Operation::Backup { items: vec![item] });
+        Self::of(fixture.run(Operation::Backup { items: vec![item] }), commits)
+    }
+
+    fn of(run: Run, commits: u64) -> Self {
+        let taken = taken(&run);
+        if taken.changed_database.is_some() {
+            println!(
+                "{} is doubtful: {:?}\n{}",
+                taken.uid, taken.doubtful_databases, run.stderr
+            );
+        }
         Self {
-            taken: taken(&run),
+            taken,
             commits,
             log: run.stderr,
         }
@@ -111,11 +121,7 @@ fn good_backups(
 ) -> usize {
     let take = |number| {
         let item = live_item(fixture, &format!("{name}-{number}"));
-        let backup = Backup::take(fixture, item, commits());
-        if let Some(database) = &backup.taken.changed_database {
-            println!("{name}-{number} is doubtful: {database}\n{}", backup.log);
-        }
-        backup
+        Backup::take(fixture, item, commits())
     };
     let mut backups: Vec<_> = under_load(load, || (0..count).map(take).collect());
 
@@ -147,11 +153,7 @@ fn add_ballast(fixture: &Fixture, directory: &str) {
 fn paused_backup(bucket: &Bucket, command: Command, change: impl FnOnce() -> u64) -> Backup {
     let mut commits = 0;
     let run = bucket.pause_backup(command, || commits = change());
-    Backup {
-        taken: taken(&run),
-        commits,
-        log: run.stderr,
-    }
+    Backup::of(run, commits)
 }
 
 /// The mover's command for a backup of the live volume.

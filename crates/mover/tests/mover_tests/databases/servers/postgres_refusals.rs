@@ -45,7 +45,6 @@ fn assert_sound_or_doubtful(
         change(&mut workload);
         workload.commits()
     });
-    println!("doubt: {:?}", backup.taken.changed_database);
     if backup.is_good() {
         backup.restore(fixture);
         backup.assert_sound(Postgres::check(fixture));
