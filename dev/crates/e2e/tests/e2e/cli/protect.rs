@@ -41,8 +41,12 @@ async fn root_application() -> Result<(Scenario, User)> {
 #[ignore = "slow, needs cluster"]
 async fn one_refusal_decides_root_access() -> Result<()> {
     let (scenario, user) = root_application().await?;
-    user.follow_remedy(&scenario, &format!("{PROTECT} --yes"), "Nothing was changed")
-        .await?;
+    user.follow_remedy(
+        &scenario,
+        &format!("{PROTECT} --privileged --yes"),
+        "Nothing was changed",
+    )
+    .await?;
     assert_eq!(scenario.kubectl("get kopiasp,kopiasnap -o name").await?, "");
     user.expect(PROTECT, 0, "User: root").await?;
     user.expect(
@@ -76,7 +80,11 @@ async fn one_refusal_decides_root_access() -> Result<()> {
 #[ignore = "slow, needs cluster"]
 async fn one_question_decides_root_access() -> Result<()> {
     let (scenario, _) = root_application().await?;
-    let command = format!("{} {PROTECT} -n {}", plugin()?.display(), scenario.namespace);
+    let command = format!(
+        "{} {PROTECT} --privileged -n {}",
+        plugin()?.display(),
+        scenario.namespace
+    );
     // `script` provides a terminal.
     let output = scenario
         .shell(&format!("echo yes | script -qec '{command}' /dev/null"))
@@ -90,12 +98,8 @@ async fn one_question_decides_root_access() -> Result<()> {
 #[ignore = "slow, needs cluster"]
 async fn failed_first_backup_is_repeated_as_root_and_verified() -> Result<()> {
     let (scenario, user) = root_application().await?;
-    user.follow_remedy(
-        &scenario,
-        &format!("{PROTECT} --privileged=false"),
-        "To back up as root",
-    )
-    .await?;
+    user.follow_remedy(&scenario, PROTECT, "To back up as root")
+        .await?;
     assert_eq!(user.expect("cat wiki b", 0, "").await?, "b\n");
     user.expect("verify wiki --timeout 5m", 0, "quick check passed")
         .await?;

@@ -2,14 +2,20 @@
 
 use super::{claim_template, expect, only_results_remain, with_repository};
 use crate::reader::{Reader, commands, page};
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use holdfast_api::names;
-use holdfast_e2e::{objects, restores};
+use holdfast_e2e::{Scenario, eventually, objects, restores};
 use serde_json::json;
 
 /// Starts the guide's StatefulSet with a PVC of `class` for each of `mounts`. With `user` 0, it starts as the official
-/// image does.
-async fn database(name: &str, user: i64, class: &str, mounts: &[(&str, &str)]) -> Result<Reader> {
+/// image does. `initdb` has more options for that program.
+async fn database(
+    name: &str,
+    user: i64,
+    class: &str,
+    mounts: &[(&str, &str)],
+    initdb: &str,
+) -> Result<Reader> {
     let mut reader = with_repository(name).await?;
     let scenario = reader.scenario.clone();
     let namespace = &scenario.namespace;
@@ -23,19 +29,15 @@ async fn database(name: &str, user: i64, class: &str, mounts: &[(&str, &str)]) -
     let pod = &mut set["spec"]["template"]["spec"];
     pod["volumes"] = json!([{ "name": "socket", "emptyDir": {} }]);
     pod["securityContext"] = objects::pod_security(user);
-    let mut start =
-        "sh -ec 'initdb --wal-segsize=1; echo jit=off >> $PGDATA/postgresql.conf; sync -f $PGDATA; postgres'"
-            .to_owned();
+    let mut start = format!(
+        "sh -ec 'if [ ! -e $PGDATA/PG_VERSION ]; then
+            initdb --wal-segsize=1 {initdb}; echo jit=off >> $PGDATA/postgresql.conf; sync -f $PGDATA
+        fi; exec postgres'"
+    );
     if user == 0 {
         restores::admit(&scenario.lab, namespace, "baseline").await?;
-        scenario
-            .kubectl(&format!(
-                "annotate namespace {namespace} {}=true",
-                names::PRIVILEGED_MOVERS
-            ))
-            .await?;
         pod["securityContext"] = json!({ "runAsUser": 0 });
-        start = format!("mkdir $PGDATA; chown postgres $PGDATA; gosu postgres {start}");
+        start = format!("mkdir -p $PGDATA; chown postgres $PGDATA; exec gosu postgres {start}");
     }
     let mounts = mounts.iter().chain(&[("socket", "/var/run/postgresql")]);
     pod["containers"] = json!([{
@@ -45,7 +47,7 @@ async fn database(name: &str, user: i64, class: &str, mounts: &[(&str, &str)]) -
         "volumeMounts": mounts.map(|(name, path)| json!({ "name": name, "mountPath": path })).collect::<Vec<_>>(),
     }]);
     scenario.lab.create(set).await?;
-    holdfast_e2e::eventually("PostgreSQL to start", || {
+    eventually("PostgreSQL to start", || {
         scenario
             .kubectl("exec postgres-0 -- psql -U postgres -c 'CREATE TABLE accounts AS SELECT 4711 AS id'")
     })
@@ -54,13 +56,17 @@ async fn database(name: &str, user: i64, class: &str, mounts: &[(&str, &str)]) -
 }
 
 const DATA: (&str, &str) = ("data", "/var/lib/postgresql/data");
+const LIVE_CLASS: &str = "holdfast-hostpath";
 const BACK_UP_AND_FAIL: &str =
     "kubectl holdfast backup postgres -n shop; ! kubectl holdfast verify postgres -n shop";
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi, databases"]
 async fn backup_passes_with_its_write_ahead_log_and_fails_without() -> Result<()> {
-    let reader = database("wal", 0, objects::csi_class(), &[DATA]).await?;
+    let reader = database("wal", 0, objects::csi_class(), &[DATA], "").await?;
+    let namespace = &reader.scenario.namespace;
+    let allow_root = format!("annotate namespace {namespace} {}=true", names::PRIVILEGED_MOVERS);
+    reader.scenario.kubectl(&allow_root).await?;
     expect(
         &reader,
         &commands("database", "Back up a VolumeSnapshot")?,
@@ -82,25 +88,72 @@ async fn backup_passes_with_its_write_ahead_log_and_fails_without() -> Result<()
     reader.scenario.end().await
 }
 
-/// Protects a database on `class` with the default settings while pgbench writes to it.
-async fn protect_busy_database(name: &str, class: &str) -> Result<Reader> {
-    let reader = database(name, 999, class, &[DATA]).await?;
+/// Protects the database with the default settings while pgbench writes to it, and returns the output.
+async fn protect_while_busy(reader: &Reader) -> Result<String> {
     reader
         .run(
-            "kubectl exec postgres-0 -n shop -- pgbench --initialize --scale=2 postgres
-            kubectl exec postgres-0 -n shop -- sh -c 'pgbench --time=1200 --rate=100 postgres >/dev/null 2>&1 &'
+            "kubectl exec postgres-0 -n shop -- pgbench -U postgres --initialize --scale=2 postgres
+            kubectl exec postgres-0 -n shop -- sh -c 'pgbench -U postgres --time=1200 --rate=100 postgres >/dev/null 2>&1 &'
             kubectl holdfast protect statefulset/postgres -n shop",
         )
-        .await?;
-    Ok(reader)
+        .await
 }
 
-const WARNING: &str = "may be inconsistent because pgdata/";
+/// The number of pgbench's commits. Fails unless the balances agree with them.
+async fn commits(scenario: &Scenario) -> Result<u64> {
+    let sql = "SELECT count(*) FROM pgbench_history HAVING sum(delta) = (SELECT sum(abalance) FROM pgbench_accounts)";
+    let count = scenario
+        .kubectl(&format!("exec postgres-0 -- psql -U postgres -Atc '{sql}'"))
+        .await?;
+    count
+        .trim()
+        .parse()
+        .context("the balances do not match the history")
+}
+
+/// The image starts as root, which the namespace does not allow for backups. Without a terminal, a question would fail.
+#[tokio::test]
+#[ignore = "slow, needs cluster, databases"]
+async fn rollback_returns_the_dropped_table_of_a_busy_database_on_a_live_volume() -> Result<()> {
+    let reader = database("live-postgres", 0, LIVE_CLASS, &[DATA], "").await?;
+    let scenario = &reader.scenario;
+    let output = protect_while_busy(&reader).await?;
+    ensure!(
+        output.contains("the live volume")
+            && output.contains("succeeded")
+            && !output.contains("inconsistent"),
+        "{output}"
+    );
+
+    let earlier = commits(scenario).await?;
+    let output = reader.run("kubectl holdfast backup postgres -n shop").await?;
+    ensure!(!output.contains("inconsistent"), "{output}");
+    ensure!(commits(scenario).await? > earlier, "pgbench has stopped");
+
+    reader
+        .run(
+            "kubectl exec postgres-0 -n shop -- psql -U postgres -c 'DROP TABLE accounts'
+            kubectl holdfast rollback postgres --yes -n shop",
+        )
+        .await?;
+    let table = eventually("PostgreSQL to recover", || {
+        scenario.kubectl("exec postgres-0 -- psql -U postgres -Atc 'TABLE accounts'")
+    })
+    .await?;
+    ensure!(table.trim() == "4711", "{table}");
+    let restored = commits(scenario).await?;
+    ensure!(restored >= earlier, "it has {restored} of {earlier} commits");
+    reader.scenario.end().await
+}
+
+const WARNING: &str = "may be inconsistent because pgdata had a log that is excluded or on another volume";
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, databases"]
-async fn busy_database_on_a_live_volume_gets_a_warning() -> Result<()> {
-    let reader = protect_busy_database("live-postgres", "holdfast-hostpath").await?;
+async fn database_with_its_log_on_another_volume_gets_a_warning() -> Result<()> {
+    let log = "--waldir=/var/run/postgresql/log";
+    let reader = database("absent-log", 999, LIVE_CLASS, &[DATA], log).await?;
+    protect_while_busy(&reader).await?;
     for command in ["backup postgres", "status", "doctor"] {
         expect(
             &reader,
@@ -122,7 +175,8 @@ async fn busy_database_on_a_live_volume_gets_a_warning() -> Result<()> {
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi, databases"]
 async fn busy_database_on_a_volume_snapshot_gets_no_warning() -> Result<()> {
-    let reader = protect_busy_database("csi-postgres", objects::csi_class()).await?;
+    let reader = database("csi-postgres", 999, objects::csi_class(), &[DATA], "").await?;
+    protect_while_busy(&reader).await?;
     let output = reader
         .run("kubectl holdfast backup postgres -n shop; kubectl holdfast doctor -n shop")
         .await?;
@@ -136,7 +190,7 @@ async fn busy_database_on_a_volume_snapshot_gets_no_warning() -> Result<()> {
 #[tokio::test]
 #[ignore = "slow, needs cluster, csi, databases"]
 async fn dump_on_a_separate_pvc_is_tested_and_loaded() -> Result<()> {
-    let reader = database("dump", 999, objects::csi_class(), &[DATA, ("dump", "/dump")]).await?;
+    let reader = database("dump", 999, objects::csi_class(), &[DATA, ("dump", "/dump")], "").await?;
     let scenario = &reader.scenario;
     let guide = page("database")?;
     let manifests = guide
