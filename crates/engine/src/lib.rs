@@ -165,8 +165,6 @@ pub struct Sizes {
     pub files_unchanged: u64,
     /// Unreadable files and directories that the snapshot omits.
     pub files_failed: u64,
-    /// Whether files are missing or, as is known only right after the backup, small databases changed.
-    pub is_worth_repeating: bool,
 }
 
 /// A snapshot as recorded in the repository.

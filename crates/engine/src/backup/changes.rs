@@ -1,11 +1,11 @@
 //! Finds the files that may have changed since the previous backup although they kept their size and modification time
 //! (`docs/design/engines.md#changed-files`).
 
-use super::missing::Names;
 use super::survey::dense_size;
 use crate::SnapshotInfo;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::MetadataExt as _;
@@ -32,6 +32,22 @@ pub(crate) struct Record {
     pub(super) read_all: Timestamp,
     /// Whether a backup has skipped a comparison since then.
     pub(super) postponed: bool,
+    /// Whether a database was written while the backup read it, so that a file can have its latest times but not contents.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) written_database: bool,
+}
+
+/// Sets [`Record::written_database`] in a backup's tags.
+pub(super) fn record_written_database(tags: &mut BTreeMap<String, String>) {
+    if let Some(tag) = tags.get_mut(TAG_CHANGES)
+        && let Ok(record) = serde_json::from_str(tag)
+    {
+        *tag = serde_json::json!(Record {
+            written_database: true,
+            ..record
+        })
+        .to_string();
+    }
 }
 
 /// Files to compare with the parent.
@@ -80,7 +96,6 @@ pub(crate) struct Changes {
     pub(super) is_root_touched: bool,
     /// The latest ctime.
     pub(super) newest: Option<Timestamp>,
-    pub(super) names: Names,
 }
 
 impl Changes {
@@ -117,7 +132,6 @@ impl Changes {
         self.maybe_renamed.extend(other.maybe_renamed);
         self.digests = (self.digests.0 ^ other.digests.0, self.digests.1 ^ other.digests.1);
         self.newest = self.newest.max(other.newest);
-        self.names.0.extend(other.names.0);
     }
 
     /// Whether comparing `files` costs about as much as reading a large volume.
@@ -161,6 +175,7 @@ impl Changes {
             directories: self.digests.0,
             read_all: Timestamp::now(),
             postponed: false,
+            written_database: false,
         }
     }
 }

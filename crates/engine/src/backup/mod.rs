@@ -1,9 +1,9 @@
-//! The steps of a backup that both engines share: validating the request, and inspecting the volume before it is read.
+//! The steps of a backup that both engines share: validating the request, inspecting the volume before it is read, and following it afterwards.
 
 pub(crate) mod changes;
 pub(crate) mod databases;
 pub(crate) mod exclusions;
-pub(crate) mod missing;
+pub(crate) mod live;
 pub(crate) mod read_error;
 pub(crate) mod request;
 mod rules;
@@ -15,12 +15,23 @@ pub mod survey;
 
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use stale::Risk;
+use std::collections::BTreeMap;
 use survey::{Prepare, Survey};
+
+/// The number of files that a backup lacks because they were replaced while it listed them. Only format 2 has this tag.
+pub(crate) fn missing_files(tags: &BTreeMap<String, String>) -> u64 {
+    tags.get("holdfast-missing")
+        .map_or(0, |count| count.parse().unwrap_or(1))
+}
 
 /// What the safeguards before the reading of a volume leave for those during and after it.
 pub(crate) struct Prepared {
     pub(crate) paged_files: databases::PagedFiles,
-    pub(crate) changes: changes::Changes,
+    pub(crate) surveyed: live::Surveyed,
+    /// The size of the files.
+    pub(crate) bytes: u64,
+    /// The time before the survey.
+    pub(crate) started: jiff::Timestamp,
     /// Whether most files have a new ctime, and their comparison with the parent is postponed.
     pub(crate) is_postponed: bool,
 }
@@ -36,16 +47,24 @@ pub(crate) fn prepare(
 ) -> Result<Prepared, EngineError> {
     let started = jiff::Timestamp::now();
     let risk = Risk::of(parent);
+    let mut surveyed = live::Surveyed::default();
+    if let Ok(root) = request.read_from.metadata() {
+        surveyed.add(&request.read_from, &root);
+    }
     let mut survey = survey(request, risk)?;
+    surveyed.merge(std::mem::take(&mut survey.surveyed));
+    surveyed.finish();
     let mut changes = std::mem::take(&mut survey.changes);
     let paged_files = std::mem::take(&mut survey.paged_files);
 
-    databases::record_absent_log(request, &paged_files);
+    let bytes = survey.bytes;
     prepare(request, survey, parent);
     let is_postponed = stale::check(repository, request, risk, &mut changes, started);
     Ok(Prepared {
         paged_files,
-        changes,
+        surveyed,
+        bytes,
+        started,
         is_postponed,
     })
 }

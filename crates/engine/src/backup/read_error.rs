@@ -47,6 +47,13 @@ pub(crate) fn is_gone(root: &Path) -> bool {
     names.all(|name| crate::is_in_system_directory(Path::new(&name)))
 }
 
+/// The error for a volume that [`is_gone`] before all of its files were read.
+pub(crate) fn emptied() -> EngineError {
+    let why = "the volume disappeared or was emptied during the backup";
+    let advice = "No backup was saved. Check that the source volume is mounted";
+    EngineError::new(ErrorClass::SourceUnreadable, CONTEXT, why, advice)
+}
+
 /// The first entry below `root` that has failed with the lowercase message `cause`, in the form `/directory/file`.
 fn failed_entry(report: &str, root: &Path, cause: &str) -> Option<String> {
     let end = report.to_ascii_lowercase().find(&format!(": {cause}"))?;

@@ -5,8 +5,10 @@
 //! same holds for a database that was written through mapped memory while the parent read the live volume.
 
 use super::changes::{Changes, Record, TAG_CHANGES, changed, created, modified};
-use crate::backup::{databases, stored};
+use crate::backup::databases::is_lock_file;
+use crate::backup::stored;
 use crate::files::{Entry, FileKind};
+use crate::source::Source;
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
@@ -38,12 +40,18 @@ impl<'a> Risk<'a> {
         let Some(parent) = parent else {
             return Self::NoFile;
         };
-        let Some(Ok(record)) = parent.tags.get(TAG_CHANGES).map(|tag| serde_json::from_str(tag)) else {
+        let Some(Ok(record)) = parent
+            .tags
+            .get(TAG_CHANGES)
+            .map(|tag| serde_json::from_str::<Record>(tag))
+        else {
             return Self::AnyFile;
         };
 
-        let time = match BackupMetadata::from_tags(&parent.tags).and_then(|tag| tag.read) {
-            Some(VolumeRead::Live) => databases::recorded(&parent.tags).map(|_| parent.start),
+        let tag = BackupMetadata::from_tags(&parent.tags);
+        let is_doubtful = tag.as_ref().is_some_and(|tag| tag.changed_database.is_some());
+        let time = match tag.and_then(|tag| tag.read) {
+            Some(VolumeRead::Live) => (is_doubtful || record.written_database).then_some(parent.start),
             Some(VolumeRead::CopiedAfter(time)) => Some(time),
             None => return Self::AnyFile,
         };
@@ -65,7 +73,9 @@ impl<'a> Risk<'a> {
             return changes.add(path, found, None);
         };
         changes.add(path, found, Some((parent, record)));
-        if found.is_file() && found.len() > 0 && since.is_some_and(|since| is_recent(found, parent, since)) {
+        // A database's connections write to its lock file through mapped memory all the time, and a restore needs none of that.
+        let has_data = || found.is_file() && found.len() > 0 && !is_lock_file(path, found);
+        if since.is_some_and(|since| has_data() && is_recent(found, parent, since)) {
             changes.recent.add(path, found);
         }
     }
@@ -99,8 +109,6 @@ pub(crate) fn check(
     let mut own = changes.record(started);
     if let Some(VolumeRead::CopiedAfter(time)) = tag.read {
         own = changes.record(time.min(started));
-        // Nothing replaces the files of a copy.
-        changes.names.0.clear();
     }
 
     let percent = request.options.force_hash_percent;
@@ -167,14 +175,19 @@ fn is_current(
     let mut files = stored::entries(reader.as_ref(), parent, root, paths.iter().map(PathBuf::as_path))?;
     files.retain(looks_unchanged);
     eprintln!("comparing {} files with the previous backup", files.len());
-    if stored::have_contents(reader.as_ref(), &files)? {
+    have_contents(reader.as_ref(), &files)
+}
+
+/// Whether each file has its stored contents, or has been written or deleted meanwhile, so that the engine reads it anyway.
+fn have_contents(reader: &dyn Source, files: &[(&Path, Entry)]) -> Result<bool, EngineError> {
+    if stored::have_contents(reader, files)? {
         return Ok(true);
     }
-
-    // The application may have written or deleted a file meanwhile.
-    let compared = files.len();
-    files.retain(looks_unchanged);
-    Ok(files.len() < compared && stored::have_contents(reader.as_ref(), &files)?)
+    let (first, second) = files.split_at(files.len() / 2);
+    match files {
+        [only] => Ok(!looks_unchanged(only)),
+        _ => Ok(have_contents(reader, first)? && have_contents(reader, second)?),
+    }
 }
 
 fn looks_unchanged((path, stored): &(&Path, Entry)) -> bool {

@@ -4,6 +4,7 @@
 use crate::backup::changes::Changes;
 use crate::backup::databases::PagedFiles;
 use crate::backup::exclusions::{Directory, file_rules, is_cache};
+use crate::backup::live::Surveyed;
 use crate::backup::sample::Candidates;
 use crate::backup::savings::Savings;
 use crate::backup::stale::Risk;
@@ -82,6 +83,7 @@ pub struct Survey {
     pub candidates: Candidates,
     pub(crate) changes: Changes,
     pub(crate) paged_files: PagedFiles,
+    pub(crate) surveyed: Surveyed,
     pub owners: Owners,
     /// The logical size of the files in bytes.
     pub bytes: u64,
@@ -148,7 +150,6 @@ impl Survey {
             }
 
             survey.add(&path, &found, risk);
-            survey.changes.names.add(&path);
             if found.is_dir() {
                 subdirectories.push(directory.child(path));
             }
@@ -163,6 +164,7 @@ impl Survey {
             self.owners.add(found.uid(), found.gid(), found.is_dir());
         }
 
+        self.surveyed.add(path, found);
         risk.inspect(path, found, &mut self.changes);
         if found.is_file() {
             self.candidates.add(path, found);
@@ -181,6 +183,7 @@ impl Survey {
         self.candidates.merge(other.candidates);
         self.changes.merge(other.changes);
         self.paged_files.merge(other.paged_files);
+        self.surveyed.merge(other.surveyed);
     }
 }
 

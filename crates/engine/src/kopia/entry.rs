@@ -87,7 +87,7 @@ pub(super) struct Summary {
 }
 
 /// An entry that a backup has skipped.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Unreadable {
     /// Relative to the volume's root.
     pub(super) path: String,

@@ -42,7 +42,7 @@ mod unchanged;
 mod verify;
 
 use crate::backup::survey::Prepare;
-use crate::backup::{missing, request};
+use crate::backup::{missing_files, request};
 use crate::{
     BackupRequest, Damage, Effort, EngineError, Listing, Location, Maintainer, PIN, Password, PinChange,
     ProgressCounter, Reclaimed, RepairScope, Repository, RestoreOptions, RestorePlan, SnapshotInfo, SourceId,
@@ -188,7 +188,7 @@ impl Repository for Connection {
     }
 
     fn may_be_partial(&self, snapshot: &SnapshotInfo) -> bool {
-        missing::recorded(&snapshot.tags) > 0
+        missing_files(&snapshot.tags) > 0
     }
 
     fn check_safety_backup(&self, source: &SourceId, root: &Path) -> Result<(), EngineError> {

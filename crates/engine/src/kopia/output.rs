@@ -207,8 +207,7 @@ impl Manifest {
             files_new: stats.non_cached_files,
             files_modified: 0,
             files_unchanged: stats.cached_files,
-            files_failed: files_failed.saturating_add(crate::backup::missing::recorded(&tags)),
-            is_worth_repeating: crate::backup::missing::recorded(&tags) > 0,
+            files_failed: files_failed.saturating_add(crate::backup::missing_files(&tags)),
         });
 
         SnapshotInfo {

@@ -1,26 +1,30 @@
 //! Backs up directories to a Restic repository.
 
+use super::amend::{Amended, Includes};
 use super::backup_index::BackupIndex;
 use super::convert::{self, failed};
-use super::reader::Blobs;
+use super::index::LoadedIndex;
 use super::source_errors::WatchedSource;
 use super::tree::Indexed;
 use super::writer::Writer;
-use super::{Connection, hex, root_dir};
-use crate::backup::missing::{self, TAG_MISSING};
+use super::{Connection, hex, node};
+use crate::backup::live::{self, Findings, Patch, Walk};
 use crate::backup::stale::Risk;
 use crate::backup::survey::{Prepare, Survey};
-use crate::backup::{Prepared, databases, read_error, request};
+use crate::backup::{Prepared, read_error, request};
 use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo, SourceId};
 use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
-use rustic_core::repofile::SnapshotFile;
-use rustic_core::{Excludes, LocalSource, LocalSourceFilterOptions, LocalSourceSaveOptions, ParentOptions};
+use rustic_core::repofile::{Node, SnapshotFile};
+use rustic_core::{
+    Excludes, LocalSource, LocalSourceFilterOptions, LocalSourceSaveOptions, ParentOptions, ReadSource,
+};
 use std::collections::BTreeMap;
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 pub(super) const CONTEXT: &str = "the backup failed";
@@ -164,44 +168,126 @@ impl Connection {
         index: &mut BackupIndex<'_>,
     ) -> Result<SnapshotInfo, EngineError> {
         let mut was_empty = index.current()?.files.is_empty();
-        let mut attempt = |parents: &ParentOptions| -> Result<_, EngineError> {
-            let current = &index.current()?.repository;
-            let read = || writer.without_commit(|| back_up_directory(writer, request, current, parents));
-            let watched = databases::watch(request, &scan.prepared.paged_files, read)?;
-            Ok(index.has_all(&watched.0)?.then_some(watched))
-        };
-
-        let mut watched = attempt(&scan.parents)?;
-        if watched.is_none() {
+        let mut read = read_volume(writer, request, &scan.prepared, &scan.parents, index)?;
+        if read.is_none() {
             // rustic skips a blob if the same run has stored its ID with the other type, or if the parent names it.
             eprintln!("reading every file again, because the index lacks data of the backup");
             was_empty = false;
-            watched = attempt(&ParentOptions::default().force(true))?;
+            read = read_volume(
+                writer,
+                request,
+                &scan.prepared,
+                &ParentOptions::default().force(true),
+                index,
+            )?;
         }
-        let (mut file, changed_database, retry) = watched.ok_or_else(incomplete)?;
-        if let Some(name) = changed_database {
-            let mut amended = request.clone();
-            databases::record(&mut amended.tags, &name);
-            file.tags = convert::snapshot_file(&amended, file.time.timestamp())?.tags;
-        }
-
-        let unsaved = convert::info(hex(file.id), &file);
-        let open = || Blobs::open(self).map(|blobs| blobs.with_unsaved(&file));
-        let missing = missing::count(open, &unsaved, &request.read_from, &scan.prepared.changes)?;
-        if missing > 0 {
-            file.tags.add(format!("{TAG_MISSING}={missing}"));
-        }
-
+        let (mut file, findings, is_amended) = read.ok_or_else(incomplete)?;
+        let mut completed = request.clone();
+        findings.record(&mut completed);
+        file.tags = convert::snapshot_file(&completed, file.time.timestamp())?.tags;
         let file = index.commit(file)?;
 
         // rustic deduplicates across sources, so its figure is right only if the repository had no data.
         let mut info = convert::info(hex(file.id), &file);
-        info.sizes.iter_mut().for_each(|s| s.is_worth_repeating |= retry);
-        if was_empty && let Some(sizes) = &mut info.sizes {
+        if was_empty
+            && !is_amended
+            && let Some(sizes) = &mut info.sizes
+        {
             sizes.bytes_new = file.summary.map(|summary| summary.data_added_packed);
         }
         Ok(info)
     }
+}
+
+/// Returns the unsaved snapshot, and whether it differs from that of the walk. `None` if the index lacks some of its data.
+fn read_volume(
+    writer: &Writer,
+    request: &BackupRequest,
+    prepared: &Prepared,
+    parents: &ParentOptions,
+    index: &mut BackupIndex<'_>,
+) -> Result<Option<(SnapshotFile, Findings, bool)>, EngineError> {
+    let includes = includes(request)?;
+    let engine = live::Engine {
+        includes: &*includes,
+        upload: None,
+    };
+
+    let (mut last, mut is_amended) = (None, false);
+    let findings = live::read(request, prepared, engine, &mut |patch| {
+        last = match (patch, last.take()) {
+            (None, _) => Some(back_up_directory(
+                writer,
+                request,
+                &index.current()?.repository,
+                parents,
+            )?),
+            (Some(patch), Some(earlier)) if index.has_all(&earlier)? => {
+                is_amended = true;
+                Some(amend(
+                    writer,
+                    request,
+                    index.current()?,
+                    &includes,
+                    earlier,
+                    patch,
+                )?)
+            }
+            (Some(_), _) => None,
+        };
+        let summary = last.as_ref().and_then(|file| file.summary.as_ref());
+        Ok(Walk {
+            bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
+            has_gaps: writer.source_errors.has_skipped.swap(false, Ordering::SeqCst),
+        })
+    })?;
+    match last {
+        Some(file) if index.has_all(&file)? => Ok(Some((file, findings, is_amended))),
+        Some(_) | None => Ok(None),
+    }
+}
+
+/// The `earlier` snapshot with the `patch`.
+fn amend(
+    writer: &Writer,
+    request: &BackupRequest,
+    index: &Arc<LoadedIndex>,
+    includes: &Includes,
+    earlier: SnapshotFile,
+    patch: Patch,
+) -> Result<SnapshotFile, EngineError> {
+    let root = index
+        .repository
+        .node_from_path(earlier.tree, Path::new(&request.source.path));
+    let mut source = Amended {
+        index: Arc::clone(index),
+        includes: Arc::clone(includes),
+        source_errors: Arc::clone(&writer.source_errors),
+        root_dir: root_dir(request)?,
+        pending: Vec::new(),
+    };
+    source.enter(
+        &request.read_from,
+        root.map_err(|e| failed(CONTEXT, &e))?.subtree,
+        patch,
+    );
+    let parents = ParentOptions::default().parents(vec![hex(earlier.id).to_string()]);
+    let amended = archive(writer, request, &index.repository, &source, &parents)?;
+
+    // The numbers of new and unchanged files are those of the walk. The added blobs decide whether the index is loaded again.
+    let mut file = SnapshotFile {
+        id: amended.id,
+        tree: amended.tree,
+        ..earlier
+    };
+    if let (Some(all), Some(last)) = (&mut file.summary, amended.summary) {
+        all.total_files_processed = last.total_files_processed;
+        all.total_bytes_processed = last.total_bytes_processed;
+        all.data_blobs += last.data_blobs;
+        all.tree_blobs += last.tree_blobs;
+        all.backup_end = last.backup_end;
+    }
+    Ok(file)
 }
 
 fn incomplete() -> EngineError {
@@ -224,36 +310,65 @@ fn back_up_directory(
 ) -> Result<SnapshotFile, EngineError> {
     let displayed = request.read_from.display();
     fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
-    let snapshot = convert::snapshot_file(request, Timestamp::now())?;
 
     let (excludes, filter) = exclusions(request)?;
     let save = LocalSourceSaveOptions::default();
     let source = LocalSource::new(save, &excludes, &filter, &[&request.read_from])
         .map_err(|e| unreadable(convert::reason(&e)))?;
-    let root_dir = root_dir::read(request).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
-    writer.source_errors.set_root(&request.read_from);
     let source = WatchedSource {
-        root_dir: root_dir.map(|node| (request.read_from.clone(), node)),
+        root_dir: root_dir(request)?,
         inner: source,
         source_errors: Arc::clone(&writer.source_errors),
     };
+    archive(writer, request, index, &source, parents)
+}
 
+fn root_dir(request: &BackupRequest) -> Result<Option<(PathBuf, Node)>, EngineError> {
+    let root = node::of_root(request)
+        .map_err(|cause| unreadable(format!("{}: {cause}", request.read_from.display())))?;
+    Ok(root.map(|node| (request.read_from.clone(), node)))
+}
+
+/// Stores the entries of `source`, but not the snapshot that it returns.
+fn archive(
+    writer: &Writer,
+    request: &BackupRequest,
+    index: &Indexed,
+    source: &(impl ReadSource<Open: Send, Iter: Send> + 'static),
+    parents: &ParentOptions,
+) -> Result<SnapshotFile, EngineError> {
+    let snapshot = convert::snapshot_file(request, Timestamp::now())?;
     let options = rustic_core::BackupOptions::default()
         .as_path(Some(PathBuf::from(&request.source.path)))
         .no_scan(true)
         .parent_opts(parents.clone());
 
-    let done = index.archive(
-        &options,
-        &source,
-        snapshot,
-        std::slice::from_ref(&request.read_from),
-    );
+    let paths = std::slice::from_ref(&request.read_from);
+    let done = writer.without_commit(|| index.archive(&options, source, snapshot, paths));
     if let Some(fault) = writer.source_errors.summary() {
         let explained = read_error::unreadable_for_all(&fault, &request.read_from, EngineKind::Restic);
         return Err(explained.unwrap_or_else(|| unreadable(fault)));
     }
     done.map_err(|e| failed(CONTEXT, &e))
+}
+
+/// Applies the [`exclusions`] as rustic's walk does.
+fn includes(request: &BackupRequest) -> Result<Includes, EngineError> {
+    let (excludes, filter) = exclusions(request)?;
+    let rules = excludes
+        .as_override()
+        .map_err(|e| unreadable(convert::reason(&e)))?;
+    let root = request.read_from.clone();
+    Ok(Arc::new(move |path, found| {
+        let is_unread = || {
+            path.strip_prefix(&root).is_ok_and(crate::is_in_system_directory)
+                || filter
+                    .exclude_if_present
+                    .iter()
+                    .any(|marker| path.join(marker).exists())
+        };
+        path == root || !(rules.matched(path, found.is_dir()).is_ignore() || (found.is_dir() && is_unread()))
+    }))
 }
 
 /// Translates the backup options to rustic's filters, rejecting options that Restic does not support.

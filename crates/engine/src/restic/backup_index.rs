@@ -30,7 +30,7 @@ impl<'a> BackupIndex<'a> {
         }
     }
 
-    pub(super) fn current(&mut self) -> Result<&LoadedIndex, EngineError> {
+    pub(super) fn current(&mut self) -> Result<&Arc<LoadedIndex>, EngineError> {
         let backend: Arc<dyn WriteBackend> = self.writer.clone();
         let load = || self.connection.load_index_through(CONTEXT, &backend);
         let index = self.loaded.take().map_or_else(load, Ok)?;

@@ -157,8 +157,7 @@ pub(super) fn info(id: SnapshotId, file: &SnapshotFile) -> SnapshotInfo {
             files_new: s.files_new,
             files_modified: s.files_changed,
             files_unchanged: s.files_unmodified,
-            files_failed: crate::backup::missing::recorded(&tags),
-            is_worth_repeating: crate::backup::missing::recorded(&tags) > 0,
+            files_failed: crate::backup::missing_files(&tags),
         }),
         tags,
     }

@@ -3,6 +3,7 @@
 //! No cache outlasts a Job. The unique id is the id in the repository's config file. Operations that
 //! change the repository hold a restic lock. All others write nothing, so they work on read-only and full storage.
 
+mod amend;
 mod backup;
 mod backup_index;
 mod block;
@@ -18,9 +19,9 @@ mod local;
 mod lock;
 mod maintenance;
 mod needed;
+mod node;
 mod progress;
 mod reader;
-mod root_dir;
 mod source_errors;
 mod storage;
 mod tree;

@@ -64,13 +64,6 @@ impl<'a> Blobs<'a> {
         })
     }
 
-    /// Also reads a `snapshot` whose file is not stored yet.
-    pub(super) fn with_unsaved(self, snapshot: &SnapshotFile) -> Self {
-        let id = super::hex(snapshot.id).to_string();
-        self.snapshots.lock().insert(id, snapshot.clone());
-        self
-    }
-
     /// Finds the part of `snapshot` that maps to the directory `to`.
     pub(super) fn layout(&self, snapshot: &SnapshotInfo, to: &Path) -> Result<Layout, EngineError> {
         let file = outage::retry(|| self.snapshot_file(&snapshot.id))?;

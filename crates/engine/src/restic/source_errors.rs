@@ -1,9 +1,8 @@
 //! Records read errors in the source during a Restic backup.
 //!
 //! rustic skips unreadable entries and continues. These wrappers record each error so that the snapshot is
-//! not committed. A file deleted from a live volume during the backup is not an error, unless the whole volume is gone.
+//! not committed. A file deleted from a live volume during the backup is not an error.
 
-use crate::backup::{databases, read_error};
 use parking_lot::{Mutex, MutexGuard};
 use rustic_core::repofile::Node;
 use rustic_core::{
@@ -11,7 +10,7 @@ use rustic_core::{
 };
 use std::error::Error;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,10 +22,8 @@ const MAX_QUOTED: usize = 5;
 #[derive(Debug, Default)]
 pub(super) struct SourceErrors {
     entries: Mutex<Vec<String>>,
-    /// The directory that is being backed up.
-    root: Mutex<PathBuf>,
     /// Whether an entry was deleted before it could be read.
-    has_skipped: AtomicBool,
+    pub(super) has_skipped: AtomicBool,
 }
 
 impl SourceErrors {
@@ -34,22 +31,22 @@ impl SourceErrors {
         self.entries.lock()
     }
 
-    pub(super) fn set_root(&self, root: &Path) {
-        *self.root.lock() = root.to_owned();
-    }
-
     fn skip_deleted(&self) {
         self.has_skipped.store(true, Ordering::SeqCst);
     }
 
-    /// Whether the snapshot must not be saved. Records an error if entries were skipped because the whole volume is gone.
+    /// Whether the snapshot must not be saved.
     pub(super) fn prevent_commit(&self) -> bool {
-        let root = self.root.lock();
-        if self.has_skipped.swap(false, Ordering::SeqCst) && read_error::is_gone(&root) {
-            self.push("the volume disappeared or was emptied during the backup".to_owned());
-        }
-
         !self.entries().is_empty()
+    }
+
+    /// Records that the entry at `path` cannot be opened.
+    pub(super) fn record(&self, path: &Path, cause: &io::Error) {
+        if cause.kind() == io::ErrorKind::NotFound {
+            self.skip_deleted();
+        } else {
+            self.push(format!("{}: {cause}", path.display()));
+        }
     }
 
     pub(super) fn push(&self, text: String) {
@@ -89,8 +86,10 @@ pub(super) struct WatchedWalk {
 
 #[derive(Debug)]
 pub(super) struct WatchedOpen {
-    path: PathBuf,
-    source_errors: Arc<SourceErrors>,
+    pub(super) path: PathBuf,
+    /// The file to read in place of that at `path`, and its size.
+    pub(super) captured: Option<(Arc<File>, u64)>,
+    pub(super) source_errors: Arc<SourceErrors>,
 }
 
 #[derive(Debug)]
@@ -147,6 +146,7 @@ impl Iterator for WatchedWalk {
             Ok(entry) => Ok(ReadSourceEntry {
                 open: entry.open.is_some().then(|| WatchedOpen {
                     path: entry.path.clone(),
+                    captured: None,
                     source_errors: Arc::clone(&self.source_errors),
                 }),
                 path: entry.path,
@@ -168,19 +168,21 @@ impl ReadSourceOpen for WatchedOpen {
     type Reader = WatchedReader;
 
     fn open(self) -> RusticResult<WatchedReader> {
-        match File::open(&self.path).and_then(|file| databases::limit_wal(&self.path, file)) {
+        // An application can append faster than a backup reads.
+        let opened = match &self.captured {
+            Some((file, size)) => file
+                .try_clone()
+                .and_then(|mut file| file.rewind().map(|()| (*size, file))),
+            None => File::open(&self.path).and_then(|file| Ok((file.metadata()?.len(), file))),
+        };
+        match opened.map(|(size, file)| file.take(size)) {
             Ok(file) => Ok(WatchedReader {
                 file,
                 path: self.path,
                 source_errors: self.source_errors,
             }),
             Err(cause) => {
-                if cause.kind() == io::ErrorKind::NotFound {
-                    self.source_errors.skip_deleted();
-                } else {
-                    self.source_errors
-                        .push(format!("{}: {cause}", self.path.display()));
-                }
+                self.source_errors.record(&self.path, &cause);
                 Err(RusticError::with_source(
                     ErrorKind::InputOutput,
                     "Cannot open a source file.",
@@ -212,9 +214,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("file"), "x").unwrap();
         let source_errors = Arc::new(SourceErrors::default());
-        source_errors.set_root(dir.path());
         let open = |name: &str| WatchedOpen {
             path: dir.path().join(name),
+            captured: None,
             source_errors: Arc::clone(&source_errors),
         };
         assert!(open("vanished").open().is_err());
@@ -229,40 +231,19 @@ mod tests {
     }
 
     #[test]
-    fn growing_write_ahead_log_is_read_up_to_its_size_when_it_was_opened() {
+    fn growing_file_is_read_up_to_its_size_when_it_was_opened() {
         let dir = tempfile::tempdir().unwrap();
-        for (name, expected) in [("a.db-wal", "old"), ("other", "old and new")] {
-            let path = dir.path().join(name);
-            std::fs::write(&path, "old").unwrap();
-            let file = WatchedOpen {
-                path: path.clone(),
-                source_errors: Arc::default(),
-            };
+        let path = dir.path().join("a.db-wal");
+        std::fs::write(&path, "old").unwrap();
+        let file = WatchedOpen {
+            path: path.clone(),
+            captured: None,
+            source_errors: Arc::default(),
+        };
 
-            let reader = file.open().unwrap();
-            std::fs::write(&path, "old and new").unwrap();
-            assert_eq!(io::read_to_string(reader).unwrap(), expected);
-        }
-    }
-
-    #[test]
-    fn vanished_or_emptied_volume_prevents_the_commit() {
-        let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir(dir.path().join("lost+found")).unwrap();
-        for root in [dir.path().to_owned(), dir.path().join("missing")] {
-            let source_errors = Arc::new(SourceErrors::default());
-            source_errors.set_root(&root);
-            assert!(!source_errors.prevent_commit(), "nothing was skipped");
-
-            let file = WatchedOpen {
-                path: root.join("file"),
-                source_errors: Arc::clone(&source_errors),
-            };
-            assert!(file.open().is_err());
-
-            assert!(source_errors.prevent_commit());
-            assert!(source_errors.summary().unwrap().contains("was emptied"));
-        }
+        let reader = file.open().unwrap();
+        std::fs::write(&path, "old and new").unwrap();
+        assert_eq!(io::read_to_string(reader).unwrap(), "old");
     }
 
     #[test]

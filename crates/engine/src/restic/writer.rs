@@ -76,6 +76,8 @@ pub(super) struct Writer {
     /// Why the storage first failed to write a file.
     failed_write: OnceLock<String>,
     discards_snapshots: AtomicBool,
+    /// The last snapshot file that was not stored. rustic can read it, as the parent of the next.
+    discarded: Mutex<Option<(Id, Bytes)>>,
     /// The ID of the last snapshot file, which rustic does not always return.
     last_snapshot: Mutex<Id>,
     draft: Mutex<Option<Draft>>,
@@ -89,6 +91,7 @@ impl Writer {
             source_errors: Arc::default(),
             failed_write: OnceLock::new(),
             discards_snapshots: AtomicBool::new(false),
+            discarded: Mutex::default(),
             last_snapshot: Mutex::default(),
             draft: Mutex::default(),
         }
@@ -151,7 +154,10 @@ impl WriteBackend for Writer {
                     "Part of the source is unreadable; the backup was not saved.",
                 ));
             }
-            FileType::Snapshot if self.discards_snapshots.load(Ordering::SeqCst) => return Ok(()),
+            FileType::Snapshot if self.discards_snapshots.load(Ordering::SeqCst) => {
+                *self.discarded.lock() = Some((*id, content.slice().concat().into()));
+                return Ok(());
+            }
             FileType::Snapshot => {
                 *self.last_snapshot.lock() = *id;
                 Lock::check_held
@@ -200,6 +206,9 @@ impl ReadBackend for Writer {
     }
 
     fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
+        if let Some((_, file)) = self.discarded.lock().as_ref().filter(|(own, _)| own == id) {
+            return Ok(file.clone());
+        }
         outage::retry_with(|| self.inner.read_full(tpe, id), |error| read_failed(error))
     }
 

@@ -66,7 +66,7 @@ impl Handle {
     }
 
     /// Opens the directory at the relative `path`.
-    pub(super) fn directory(&self, path: &Path) -> io::Result<Self> {
+    pub(crate) fn directory(&self, path: &Path) -> io::Result<Self> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let confined = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
         if let Ok(opened) = openat2(&self.0, path, flags, Mode::empty(), confined) {
@@ -92,7 +92,7 @@ impl Handle {
     }
 
     /// The names in this directory.
-    pub(super) fn names(&self) -> io::Result<Vec<OsString>> {
+    pub(crate) fn names(&self) -> io::Result<Vec<OsString>> {
         let entries = fs::read_dir(self.path())?;
         entries.map(|entry| Ok(entry?.file_name())).collect()
     }

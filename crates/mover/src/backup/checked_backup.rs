@@ -152,7 +152,7 @@ fn take(
         Ok(()) => {
             let (why, advice) = ("the engine reported no backup", "Please report this bug");
             let bug = || EngineError::new(ErrorClass::Failed, "the backup failed", why, advice);
-            super::repeat::until_good(repository, request, taken.ok_or_else(bug)?, prepare)
+            taken.ok_or_else(bug)
         }
     }
 }

@@ -6,7 +6,6 @@
 
 pub(crate) mod checked_backup;
 mod journal_replay;
-mod repeat;
 mod reread;
 mod unreadable;
 
@@ -124,9 +123,8 @@ impl Plan<'_> {
             .collect();
         let mut saved = Vec::new();
         let done = repository.survey_and_back_up(&requests, prepare, &mut |_, new| saved.push(new.clone()));
-        for (Pending { item, request }, first) in self.unchecked.iter().zip(&saved) {
-            let last = repeat::until_good(repository, request, first.clone(), prepare)?;
-            report.add(item, &last);
+        for (pending, snapshot) in self.unchecked.iter().zip(&saved) {
+            report.add(pending.item, snapshot);
         }
 
         if !done
@@ -359,6 +357,10 @@ impl Report {
                 .as_ref()
                 .and_then(|tag| tag.unapplied_ignore_files.clone()),
             changed_database: metadata.as_ref().and_then(|tag| tag.changed_database.clone()),
+            doubtful_databases: metadata
+                .as_ref()
+                .map(|tag| tag.doubtful_databases.clone())
+                .unwrap_or_default(),
             restore_needs_root: metadata.is_some_and(restore_needs_root),
             resolved: Some(Box::new(crate::resolve::describe(info))),
         };

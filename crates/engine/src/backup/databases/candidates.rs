@@ -9,8 +9,8 @@ use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The endings of files that are overwritten beside a database. Readers also write to the shared-memory and lock files.
-const COMPANIONS: [&str; 5] = [WAL_SUFFIX, JOURNAL_SUFFIX, SHM_SUFFIX, "-lock", "/lock.mdb"];
+/// The endings of a database's shared-memory and lock files, to which its readers also write.
+const LOCK_FILES: [&str; 3] = [SHM_SUFFIX, "-lock", "/lock.mdb"];
 /// SQLite's smallest page, in bytes.
 const MIN_PAGE: u64 = 512;
 /// The most files that a backup watches, which bounds its memory and its requests to the volume.
@@ -34,7 +34,7 @@ pub(crate) fn may_be_watched(name: &OsStr, size: u64) -> bool {
     size.is_multiple_of(MIN_PAGE) || is_log_or_manifest(name)
 }
 
-fn is_log_or_manifest(name: &OsStr) -> bool {
+pub(crate) fn is_log_or_manifest(name: &OsStr) -> bool {
     let bytes = name.as_encoded_bytes();
     is_wal(name) || bytes.starts_with(b"MANIFEST-") || bytes.ends_with(b".manifest")
 }
@@ -63,12 +63,12 @@ impl PagedFiles {
         }
     }
 
-    /// The `pg_wal` of a running PostgreSQL, if the backup has none of its segments.
-    pub(super) fn absent_postgres_log(&self) -> Option<PathBuf> {
+    /// The data directory of a running PostgreSQL, if the backup has none of its segments.
+    pub(crate) fn postgres_without_log(&self) -> Option<PathBuf> {
         let paths = || self.0.iter().map(|(_, path)| path);
         let controls = paths().filter(|path| path.ends_with("global/pg_control"));
         let mut logs = controls.filter_map(|path| Some(path.parent()?.with_file_name("pg_wal")));
-        logs.find(|log| {
+        let absent = logs.find(|log| {
             // A link is a path in the application's container, so only its last name can be compared.
             let target = log.read_link().unwrap_or_else(|_| log.clone());
             let is_own = |at: &Path| at.parent() == log.parent() || !at.with_file_name("PG_VERSION").exists();
@@ -76,7 +76,8 @@ impl PagedFiles {
             let mut directories = segments.filter_map(|path| path.parent());
             let is_running = log.with_file_name("postmaster.pid").exists() && log.symlink_metadata().is_ok();
             is_running && !directories.any(|at| at.file_name() == target.file_name() && is_own(at))
-        })
+        });
+        Some(absent?.parent()?.to_owned())
     }
 
     /// Pairs the files with their logs. The most recently written one comes first.
@@ -89,7 +90,8 @@ impl PagedFiles {
             let is_derived = path
                 .parent()
                 .is_some_and(|parent| parent.ends_with("chunks_head"));
-            if !is_derived && !COMPANIONS.iter().any(|ending| ends_with(path, ending)) {
+            let mut companions = [WAL_SUFFIX, JOURNAL_SUFFIX].iter().chain(&LOCK_FILES);
+            if !is_derived && !companions.any(|ending| ends_with(path, ending)) {
                 let wal_modified = times.get(with_suffix(path, WAL_SUFFIX).as_path()).copied();
                 candidates.push(Candidate {
                     path,
@@ -102,6 +104,13 @@ impl PagedFiles {
         candidates.sort_by_key(|candidate| Reverse(candidate.modified));
         candidates
     }
+}
+
+/// Whether the file holds only the state of a database's connections.
+pub(crate) fn is_lock_file(path: &Path, file: &Metadata) -> bool {
+    file.len() > 0
+        && file.len().is_multiple_of(MIN_PAGE)
+        && LOCK_FILES.iter().any(|ending| ends_with(path, ending))
 }
 
 fn ends_with(path: &Path, ending: &str) -> bool {

@@ -1,9 +1,8 @@
-//! Postpones the checkpoints of live SQLite databases while an engine copies their files
-//! (`docs/design/backups.md#sqlite-in-wal-mode`).
+//! Postpones the checkpoints of live SQLite databases while a backup copies their files
+//! (`docs/design/live.md#sqlite-in-wal-mode`).
 //!
 //! The locks only make it likely that a database stays unchanged, so they end as soon as they could harm the application.
 
-use super::candidates::Candidate;
 use crate::backup::sample::open;
 use crate::database_logs::{WAL_SUFFIX, with_suffix};
 use crate::fs_type;
@@ -19,7 +18,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 /// Added to the name of a database for the file that has the index of its log, and its locks.
-pub(super) const SHM_SUFFIX: &str = "-shm";
+pub(crate) const SHM_SUFFIX: &str = "-shm";
 
 // The bytes of that file which SQLite locks (https://sqlite.org/walformat.html#wal_locks).
 const WRITE_LOCK: i64 = 120;
@@ -33,7 +32,6 @@ const CONNECTION_LOCK: i64 = 128;
 const INDEX_STATE_OFFSET: u64 = 12;
 const FRAME_HEADER_BYTES: u64 = 24;
 
-const MAX_DATABASES: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the backup waits for a running checkpoint.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,35 +41,18 @@ const MAX_CHECKPOINT_WAIT: Duration = Duration::from_millis(100);
 /// Each commit takes longer as the log grows: about a millisecond at this size.
 const MAX_LOG_BYTES: u64 = 256 << 20;
 
-/// Locks the first `candidates` that allow it, and runs `read`.
-pub(super) fn hold_during<T>(candidates: &[Candidate<'_>], read: impl FnOnce() -> T) -> T {
-    let report = |path: &Path, cause| eprintln!("checkpoints of {path:?} are not postponed: {cause}");
-    let with_logs = candidates.iter().filter(|candidate| candidate.includes_wal);
-    let databases = with_logs.filter_map(|Candidate { path, .. }| match Database::open(path) {
-        Ok(database) => Some((*path, database)),
-        Err(cause) => {
-            report(path, cause);
-            None
-        }
-    });
-
+/// Locks the database at `path` if it allows that, and runs `read`. If it `is_logged`, the log says why a lock has ended early.
+pub(crate) fn hold_during<T>(path: &Path, is_logged: bool, read: impl FnOnce() -> T) -> T {
     // Both channels signal by being closed, so that a failure or a panic also ends each wait.
     thread::scope(|scope| {
-        let (locking, all_locked) = mpsc::channel();
-        let mut reading = Vec::new();
-        for (path, database) in databases.take(MAX_DATABASES) {
-            let locking = locking.clone();
-            let (sender, finished) = mpsc::channel();
-            reading.push(sender);
-            scope.spawn(move || {
-                database
-                    .hold(locking, &finished)
-                    .map_err(|cause| report(path, cause))
-            });
-        }
-
-        drop(locking);
-        let _ = all_locked.recv();
+        let ((locking, locked), (_reading, finished)) = (mpsc::channel(), mpsc::channel());
+        let _ = thread::Builder::new().spawn_scoped(scope, move || {
+            let held = Database::open(path).and_then(|database| database.hold(locking, &finished));
+            if let (Err(cause), true) = (held, is_logged) {
+                eprintln!("checkpoints of {path:?} are not postponed: {cause}");
+            }
+        });
+        let _ = locked.recv();
         read()
     })
 }
@@ -145,7 +126,9 @@ impl Database {
                 return Err(io::Error::other("a checkpoint of the application is waiting"));
             }
             if started.elapsed() >= MAX_DURATION {
-                return Err(io::Error::other("the backup takes longer than 15 minutes"));
+                return Err(io::Error::other(
+                    "reading the database takes longer than 15 minutes",
+                ));
             }
             log = self.check_growth(log)?;
         }

@@ -1,5 +1,5 @@
-//! Finds a database that changed while a backup read the live volume, so that its copy may be inconsistent
-//! (`docs/design/backups.md#live-databases`).
+//! Finds the databases that changed while an engine walked the live volume, so that their copies may be inconsistent
+//! (`docs/design/live.md#finding-a-changed-database`).
 //!
 //! A database is a file of whole pages that is overwritten in place, any file with SQLite's header, or a manifest.
 //!
@@ -11,73 +11,94 @@
 mod candidates;
 mod locks;
 
-pub(crate) use candidates::{PagedFiles, may_be_watched};
-pub(crate) use locks::has_connection;
+pub(crate) use candidates::{PagedFiles, is_lock_file, is_log_or_manifest, may_be_watched};
+pub(crate) use locks::{SHM_SUFFIX, has_connection, hold_during};
 
 use super::sample::{PAGE, checksum, open};
-use super::survey::display;
-use crate::database_logs::{SQLITE_HEADER, Start, WAL_SUFFIX, is_wal, with_suffix};
-use crate::{BackupRequest, EngineError};
+use crate::database_logs::{SQLITE_HEADER, Start, WAL_SUFFIX, with_suffix};
 use candidates::Candidate;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::Timestamp;
 use rayon::prelude::*;
 use std::collections::BTreeMap;
-use std::fs::{File, Metadata};
+use std::fs::Metadata;
 use std::io::{self, Read as _};
+use std::ops::Bound;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 /// The header of a write-ahead log changes whenever SQLite begins to overwrite the log.
-const WAL_HEADER_BYTES: u64 = 32;
+pub(crate) const WAL_HEADER_BYTES: u64 = 32;
 /// The most files whose contents are compared.
 const MAX_CHECKSUMS: usize = 64;
 /// The most bytes that are read for their checksums, both before and after the backup.
 const CHECKSUM_BYTES: u64 = 32 << 20;
 /// How long a process can write to mapped memory without a new modification time, with the kernel's default settings.
-const MODIFICATION_LAG: Duration = Duration::from_secs(60);
-/// The total size of the changed databases from which a backup is not repeated.
-const REPEAT_BYTES: u128 = 1 << 30;
+pub(crate) const MODIFICATION_LAG: Duration = Duration::from_secs(60);
 
-/// Records a running PostgreSQL whose log the backup lacks, unless a hook or a rollback has taken care of it.
-pub(crate) fn record_absent_log(request: &mut BackupRequest, files: &PagedFiles) {
-    let is_guarded = request.has_hooks || request.is_paused;
-    if !is_guarded && let Some(log) = files.absent_postgres_log() {
-        record(&mut request.tags, &display(&request.read_from, &log));
-    }
+/// The files that may be databases, as they were before an engine's walk.
+pub(crate) struct Watch<'a> {
+    files: BTreeMap<&'a Path, WatchedFile<'a>>,
+    /// Those that had changed when [`Self::finish`] was called, with their sizes.
+    pub(crate) changed: BTreeMap<&'a Path, u64>,
 }
 
-/// Runs `read`, in which an engine lists and reads the files of the request. Returns its result, the name of the largest
-/// database whose copy may be inconsistent, and whether to try again. Protects the databases only on a live volume.
-pub(crate) fn watch<T>(
-    request: &BackupRequest,
-    files: &PagedFiles,
-    read: impl FnOnce() -> Result<T, EngineError>,
-) -> Result<(T, Option<String>, bool), EngineError> {
-    if !is_live(&request.tags) {
-        let copied = file_copy_start(&request.tags);
-        let changed = copied.and_then(|start| written_since(request, files, start));
-        return Ok((read()?, changed, false));
+impl<'a> Watch<'a> {
+    pub(crate) fn start(files: &'a PagedFiles) -> Self {
+        let mut watched: Vec<_> = files
+            .candidates()
+            .par_iter()
+            .filter_map(WatchedFile::new)
+            .collect();
+        add_checksums(&mut watched);
+        Self {
+            files: watched.into_iter().map(|file| (file.path, file)).collect(),
+            changed: BTreeMap::new(),
+        }
     }
 
-    let candidates = files.candidates();
-    locks::hold_during(&candidates, || {
-        let mut watched: Vec<_> = candidates.par_iter().filter_map(WatchedFile::new).collect();
-        add_checksums(&mut watched);
+    pub(crate) fn finish(&mut self) {
+        let changed = self.files.par_iter().filter(|(_, file)| file.has_changed());
+        self.changed = changed
+            .map(|(path, file)| (*path, file.before.file.len()))
+            .collect();
+    }
 
-        let result = read()?;
+    pub(crate) fn has(&self, path: &Path) -> bool {
+        self.files.contains_key(path)
+    }
 
-        let changed: Vec<_> = watched.par_iter().filter(|file| file.has_changed()).collect();
-        let largest = changed.iter().max_by_key(|file| file.before.file.len());
-        let name = largest.map(|file| display(&request.read_from, file.path));
+    /// Whether the file is a database that has changed by now.
+    pub(crate) fn is_overwritten(&self, path: &Path) -> bool {
+        self.changed.contains_key(path) || self.files.get(path).is_some_and(WatchedFile::has_changed)
+    }
 
-        let bytes: u128 = changed.iter().map(|file| file.database_bytes()).sum();
-        // No attempt gets a log that is excluded or on another volume.
-        let lacks_log = recorded(&request.tags).is_some() || changed.iter().any(|file| file.lacks_wal());
-        let retry = name.is_some() && bytes < REPEAT_BYTES && !lacks_log && !request.is_paused;
-        Ok((result, name, retry))
-    })
+    /// The size of the largest [`Self::changed`] file at `path` or below it.
+    pub(crate) fn largest_change(&self, path: &Path) -> Option<u64> {
+        let following = self
+            .changed
+            .range::<Path, _>((Bound::Included(path), Bound::Unbounded));
+        following
+            .take_while(|(file, _)| file.starts_with(path))
+            .map(|(_, size)| *size)
+            .max()
+    }
+
+    pub(crate) fn manifests(&self) -> impl Iterator<Item = &Path> {
+        self.files
+            .values()
+            .filter(|file| file.is_manifest)
+            .map(|file| file.path)
+    }
+
+    /// Those that have a write-ahead log, or have changed. Reading the start of every other file would take too long.
+    pub(crate) fn sqlite_databases(&self) -> impl Iterator<Item = &Path> {
+        let is_database = |file: &&WatchedFile<'_>| {
+            file.had_wal() || (self.changed.contains_key(file.path) && is_sqlite(file.path))
+        };
+        self.files.values().filter(is_database).map(|file| file.path)
+    }
 }
 
 /// Shares [`CHECKSUM_BYTES`] among the first files that SQLite's own rules do not cover.
@@ -104,46 +125,24 @@ fn file_copy_start(tags: &BTreeMap<String, String>) -> Option<Timestamp> {
     }
 }
 
-/// Names a database that was in use at `start` or later, when nothing watched it.
-fn written_since(request: &BackupRequest, files: &PagedFiles, start: Timestamp) -> Option<String> {
-    let since = SystemTime::from(start).checked_sub(MODIFICATION_LAG)?;
-    let candidates = files.candidates();
-
-    let changed = candidates.iter().find(|Candidate { path, modified, .. }| {
-        let is_paged = || path.symlink_metadata().is_ok_and(|file| has_pages(&file));
-        *modified >= since && (is_paged() || is_sqlite(path) || is_manifest(path))
-    })?;
-    Some(display(&request.read_from, changed.path))
+/// The databases that were in use while a driver copied them file by file, when nothing watched them.
+pub(crate) fn written_during_copy<'a>(
+    tags: &BTreeMap<String, String>,
+    files: &'a PagedFiles,
+) -> Vec<&'a Path> {
+    let since = file_copy_start(tags).and_then(|start| SystemTime::from(start).checked_sub(MODIFICATION_LAG));
+    let written = files
+        .candidates()
+        .into_iter()
+        .filter(|Candidate { path, modified, .. }| {
+            let is_paged = || path.symlink_metadata().is_ok_and(|file| has_pages(&file));
+            since.is_some_and(|since| *modified >= since)
+                && (is_paged() || is_sqlite(path) || is_manifest(path))
+        });
+    written.map(|candidate| candidate.path).collect()
 }
 
-/// Ends the open file `path` at its current size if it is a write-ahead log. While checkpoints are postponed, the
-/// application can append to the log faster than an engine reads it.
-pub(crate) fn limit_wal(path: &Path, file: File) -> io::Result<io::Take<File>> {
-    if !is_wal(path.as_os_str()) {
-        return Ok(file.take(u64::MAX));
-    }
-    let bytes = file.metadata()?.len();
-    Ok(file.take(bytes))
-}
-
-/// The value of [`BackupMetadata::changed_database`] in a snapshot's tags.
-pub(crate) fn recorded(tags: &BTreeMap<String, String>) -> Option<String> {
-    BackupMetadata::from_tags(tags)?.changed_database
-}
-
-/// Sets [`BackupMetadata::changed_database`] in a snapshot's tags.
-pub(crate) fn record(tags: &mut BTreeMap<String, String>, name: &str) {
-    if let Some(mut metadata) = BackupMetadata::from_tags(tags) {
-        metadata.changed_database = Some(name.to_owned());
-        tags.extend([metadata.tag()]);
-    }
-}
-
-pub(crate) fn is_live(tags: &BTreeMap<String, String>) -> bool {
-    BackupMetadata::from_tags(tags).is_some_and(|tag| tag.read == Some(VolumeRead::Live))
-}
-
-fn has_pages(file: &Metadata) -> bool {
+pub(crate) fn has_pages(file: &Metadata) -> bool {
     file.len().is_multiple_of(PAGE)
 }
 
@@ -195,24 +194,17 @@ impl<'a> WatchedFile<'a> {
         })
     }
 
+    fn had_wal(&self) -> bool {
+        self.includes_wal || !self.before.wal_header.is_empty()
+    }
+
     fn lacks_wal(&self) -> bool {
         !self.includes_wal && !self.before.wal_header.is_empty()
     }
 
-    /// The size of the file, or of all files beside a manifest.
-    fn database_bytes(&self) -> u128 {
-        if !self.is_manifest {
-            return self.before.file.len().into();
-        }
-        let entries = self.path.with_file_name(".").read_dir().into_iter().flatten();
-        let files = entries.filter_map(|entry| entry.ok()?.metadata().ok());
-        files.map(|file| u128::from(file.len())).sum()
-    }
-
-    /// Whether the copy may be inconsistent. This does not depend on whether the file was locked.
+    /// Whether the copy may be inconsistent.
     fn has_changed(&self) -> bool {
-        let before = &self.before;
-        let had_wal = self.includes_wal || !before.wal_header.is_empty();
+        let (before, had_wal) = (&self.before, self.had_wal());
         let Some(after) = State::read(self.path) else {
             return had_wal || self.is_manifest;
         };

@@ -3,17 +3,20 @@
 //! | Module | Job |
 //! |---|---|
 //! | `volume`, `omissions` | List and survey the entries |
-//! | `tree` | Reads the changed files, and builds the listings and the metadata |
+//! | `tree`, `amend` | Read the changed files, and then those that have changed meanwhile |
+//! | `stored` | Builds the listings and the metadata |
 //! | `chunker`, `objects` | Turn bytes into chunks, and save checkpoints |
 //! | `manifests` | Describes the result |
 //! | `store`, `server` | Write to the repository |
 
+mod amend;
 mod chunker;
 mod manifests;
 mod objects;
 mod omissions;
 mod server;
 mod store;
+mod stored;
 mod tree;
 mod volume;
 
@@ -22,10 +25,10 @@ use super::listing::SourceState;
 use super::output::{self, Manifest, TAG_DEVICE_SIZE};
 use super::policy::Policy;
 use super::{Connection, classify, metadata, unchanged};
-use crate::backup::missing::{self, TAG_MISSING};
+use crate::backup::live::{self, Findings, Walk};
 use crate::backup::stale::Risk;
 use crate::backup::survey::{Prepare, Survey};
-use crate::backup::{self as shared, databases, exclusions, read_error};
+use crate::backup::{self as shared, Prepared, exclusions};
 use crate::block::{self, Device};
 use crate::threads::Threads;
 use crate::{
@@ -34,10 +37,11 @@ use crate::{
 };
 use holdfast_core::restore::system_directory_rules;
 use holdfast_kopia_format::{NewManifest, ObjectId, Writer};
-use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
+use holdfast_protocol::metadata::BackupMetadata;
 use manifests::{FileCounts, Manifests};
 use objects::{DATA, Failure, LISTING, Objects};
-use std::path::{Path, PathBuf};
+use std::fs::{File, Metadata};
+use std::path::Path;
 use store::{Concurrency, Store};
 use tree::Tree;
 use volume::Volume;
@@ -53,8 +57,7 @@ struct Contents {
     files: FileCounts,
     /// The value of [`TAG_METADATA`], and the snapshot that it names.
     metadata: Option<(String, Option<NewManifest>)>,
-    /// See [`tree::Found::vanished`].
-    vanished: Vec<PathBuf>,
+    findings: Findings,
 }
 
 /// One backup, from the time at which its policy is known.
@@ -88,17 +91,13 @@ impl Connection {
             progress: self.backup_progress.clone().unwrap_or_default(),
         };
 
-        let (created, is_worth_repeating) = if is_device {
-            (backup.device(self, request, prepare)?, false)
+        let created = if is_device {
+            backup.device(self, request, prepare)?
         } else {
             backup.directory(self, request, &before, prepare)?
         };
-        let (mut saved, after) = self.read_back(&created, &before.listing)?;
+        let (saved, after) = self.read_back(&created, &before.listing)?;
         self.listed_after = Some(after);
-        saved
-            .sizes
-            .iter_mut()
-            .for_each(|sizes| sizes.is_worth_repeating |= is_worth_repeating);
         Ok(saved)
     }
 
@@ -152,14 +151,13 @@ impl Connection {
 }
 
 impl Backup<'_> {
-    /// Returns the snapshot, and whether another attempt may find its databases unchanged.
     fn directory(
         &self,
         connection: &mut Connection,
         mut request: BackupRequest,
         before: &SourceState,
         prepare: Prepare<'_>,
-    ) -> Result<(SnapshotInfo, bool), EngineError> {
+    ) -> Result<SnapshotInfo, EngineError> {
         let volume = Volume::open(&request.read_from, self.policy)
             .map_err(|cause| source_unreadable(format!("{}: {cause}", request.read_from.display())))?;
         request.read_from.clone_from(&volume.root.path);
@@ -194,49 +192,82 @@ impl Backup<'_> {
             .filter(|_| percent < 100);
         connection.with_store(&before.source, self.policy, |store| {
             let objects = Objects::new(store, self.policy, &self.manifests);
-            let read = || {
-                self.until_confirmed(store, |earlier, progress| {
-                    let tree = Tree {
-                        volume: &volume,
-                        objects: &objects,
-                        progress,
-                        reread_percent: if earlier.is_some() { 0 } else { percent },
-                        is_live: databases::is_live(&request.tags),
-                        found: tree::Found::default(),
-                    };
-                    self.store_tree(tree, earlier.or(root))
-                })
-            };
-            let (contents, changed_database, retry) =
-                databases::watch(&request, &prepared.paged_files, read)?;
-
-            check_vanished(&request, &contents.vanished)?;
-            if let Some(name) = changed_database {
-                databases::record(&mut request.tags, &name);
-            }
-            let lacking = missing::count_existing(contents.vanished.iter().map(PathBuf::as_path).collect());
-            request
-                .tags
-                .extend((lacking > 0).then(|| (TAG_MISSING.to_owned(), lacking.to_string())));
-            Ok((self.commit(store, request, contents)?, retry))
+            let contents = self.until_confirmed(store, |earlier, progress| {
+                let tree = Tree {
+                    volume: &volume,
+                    objects: &objects,
+                    progress,
+                    reread_percent: if earlier.is_some() { 0 } else { percent },
+                    is_live: !live::is_copy(&request),
+                    found: tree::Found::default(),
+                };
+                self.store_tree(&request, &prepared, &tree, earlier.or(root))
+            })?;
+            self.commit(store, request, contents)
         })
     }
 
-    fn store_tree(&self, tree: Tree<'_>, parent: Option<ObjectId>) -> Result<Contents, EngineError> {
-        let root = tree.store(parent)?;
-        let files = tree.found.counts();
+    fn store_tree(
+        &self,
+        request: &BackupRequest,
+        prepared: &Prepared,
+        tree: &Tree<'_>,
+        parent: Option<ObjectId>,
+    ) -> Result<Contents, EngineError> {
+        let Volume { handle, root, .. } = tree.volume;
+        let uncounted = ProgressCounter::default();
+        let amending = Tree {
+            progress: &uncounted,
+            found: tree::Found::default(),
+            ..*tree
+        };
+        let upload = |file: &File, size| {
+            let compression = self.policy.compression_of("".as_ref(), size);
+            let written = tree
+                .objects
+                .write_file(file, size, false, compression, &uncounted);
+            written
+                .ok()
+                .filter(|(_, read)| *read == size)
+                .map(|(object, _)| object.to_string())
+        };
+        let engine = live::Engine {
+            includes: &|path: &Path, found: &Metadata| tree.volume.includes(path, found),
+            upload: Some(&upload),
+        };
+
+        let mut stored = None;
+        let findings = live::read(request, prepared, engine, &mut |patch| {
+            stored = match patch {
+                None => Some(tree.store(handle, root, parent)?),
+                Some(patch) => amending.amend(Some(handle), root, stored.take(), patch)?,
+            };
+            // Nothing deletes the files of a copy.
+            if let Some(path) = tree.found.vanished.get().filter(|_| !tree.is_live) {
+                return Err(source_unreadable(format!("{} has disappeared", path.display())));
+            }
+            // The listing of a deleted directory is empty.
+            let present = root.path.metadata();
+            present.map_err(|cause| source_unreadable(format!("{}: {cause}", root.path.display())))?;
+            let bytes = stored.as_ref().map_or(0, |stored| stored.entry.bytes());
+            Ok(Walk {
+                bytes,
+                has_gaps: false,
+            })
+        })?;
+        let stored = stored.expect("the walk has stored the root");
 
         let mut snapshot = None;
-        let tag = metadata::store(&tree.found.records.into_inner(), |file| {
+        let tag = metadata::store(&stored.records(), |file| {
             let object = tree.objects.write(DATA, file)?;
             snapshot = Some(self.manifests.metadata(object, file.len() as u64));
             Ok(object)
         })?;
         Ok(Contents {
-            root,
-            files,
+            root: stored.entry,
+            files: tree.found.counts(),
             metadata: Some((tag, snapshot)),
-            vanished: tree.found.vanished.into_inner(),
+            findings,
         })
     }
 
@@ -272,7 +303,7 @@ impl Backup<'_> {
                     root,
                     files: FileCounts { read: 1, reused: 0 },
                     metadata: None,
-                    vanished: Vec::new(),
+                    findings: Findings::default(),
                 })
             };
 
@@ -322,6 +353,7 @@ impl Backup<'_> {
         mut request: BackupRequest,
         contents: Contents,
     ) -> Result<SnapshotInfo, EngineError> {
+        contents.findings.record(&mut request);
         let (tag, metadata) = contents.metadata.unzip();
         request.tags.extend(tag.map(|tag| (TAG_METADATA.to_owned(), tag)));
         let backup = self.manifests.backup(&request, contents.root, contents.files);
@@ -332,20 +364,6 @@ impl Backup<'_> {
             .with_policy(metadata.flatten().into_iter().chain([backup]));
         row["id"] = store.commit(&manifests)?.pop().into();
         Ok(output::parse::<Manifest>(CONTEXT, row.to_string().as_bytes())?.info())
-    }
-}
-
-/// Fails if no application can have deleted the `vanished` entries: in a copy of the volume, or if nothing is left.
-fn check_vanished(request: &BackupRequest, vanished: &[PathBuf]) -> Result<(), EngineError> {
-    let read = BackupMetadata::from_tags(&request.tags).and_then(|tag| tag.read);
-    match vanished.first() {
-        Some(path)
-            if matches!(read, Some(VolumeRead::CopiedAfter(_)))
-                || read_error::is_gone(&request.read_from) =>
-        {
-            Err(source_unreadable(format!("{} has disappeared", path.display())))
-        }
-        Some(_) | None => Ok(()),
     }
 }
 

@@ -7,6 +7,7 @@ use super::omissions::{Omissions, Reason};
 use crate::attributes;
 use crate::backup::changes::changed;
 use crate::backup::exclusions::{Directory, IGNORE_FILE, is_cache};
+use crate::backup::live::raise_descriptor_limit;
 use crate::backup::stale::Risk;
 use crate::backup::survey::Survey;
 use crate::files::MAX_PATH_BYTES;
@@ -38,8 +39,6 @@ const CTIME_RESOLUTION: SignedDuration = SignedDuration::from_secs(2);
 pub(super) struct Listed {
     pub(super) name: OsString,
     pub(super) is_directory: bool,
-    /// Whether only an earlier listing had the entry.
-    pub(super) is_earlier: bool,
     /// An error is the number with which the entry could not be inspected.
     pub(super) found: Result<(Status, Record), i32>,
 }
@@ -77,12 +76,7 @@ pub(super) struct Volume<'a> {
 impl<'a> Volume<'a> {
     pub(super) fn open(path: &Path, policy: &'a Policy) -> io::Result<Self> {
         // A walk keeps a directory open for each level, of which there can be two thousand.
-        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-        let highest = rustix::process::Rlimit {
-            current: limit.maximum,
-            ..limit
-        };
-        let _ = rustix::process::setrlimit(rustix::process::Resource::Nofile, highest);
+        raise_descriptor_limit();
 
         let handle = Handle(File::open(Handle::root(path)?.path())?);
         Ok(Self {
@@ -136,39 +130,28 @@ impl<'a> Volume<'a> {
 
     /// The present entries of a directory. It is listed again unless the survey's listing still holds.
     pub(super) fn entries(&self, handle: &Handle, directory: &Directory) -> io::Result<Vec<Listed>> {
-        let Some(listing) = self.listings.lock().remove(&directory.path) else {
-            return self.list(handle, directory, None);
-        };
-
-        let earlier: Vec<Listed> = postcard::from_bytes(&listing.entries).map_err(io::Error::other)?;
-        if listing.version.is_some() && listing.version == version(handle) {
-            return Ok(earlier);
+        let listing = self.listings.lock().remove(&directory.path);
+        match listing.filter(|listing| listing.version.is_some() && listing.version == version(handle)) {
+            Some(listing) => postcard::from_bytes(&listing.entries).map_err(io::Error::other),
+            None => self.list(handle, directory, None),
         }
-        self.list_again(handle, directory, earlier.into_iter().map(|entry| entry.name))
     }
 
-    /// Lists a directory, and also looks for the entries that it had `earlier`. btrfs does not list an entry that was made
-    /// after the directory was opened, even if it replaces one that is yet to be listed.
-    pub(super) fn list_again(
-        &self,
-        handle: &Handle,
-        directory: &Directory,
-        earlier: impl Iterator<Item = OsString>,
-    ) -> io::Result<Vec<Listed>> {
-        let mut listed = self.list(handle, directory, None)?;
-        listed.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    /// The present entry `name` of a directory, unless it is excluded.
+    pub(super) fn find(&self, handle: &Handle, directory: &Directory, name: &OsStr) -> Option<Listed> {
+        let path = handle.child(name);
+        let is_directory = path.symlink_metadata().is_ok_and(|found| found.is_dir());
+        self.inspect(directory, &path, is_directory, || path.symlink_metadata(), None)
+    }
 
-        let is_unlisted = |name: &OsString| listed.binary_search_by(|entry| entry.name.cmp(name)).is_err();
-        for name in earlier.filter(is_unlisted).collect::<Vec<_>>() {
-            let path = handle.child(&name);
-            let is_directory = path.symlink_metadata().is_ok_and(|found| found.is_dir());
-            let entry = self.inspect(directory, &path, is_directory, || path.symlink_metadata(), None);
-            listed.extend(entry.map(|entry| Listed {
-                is_earlier: true,
-                ..entry
-            }));
-        }
-        Ok(listed)
+    /// See [`crate::backup::live::Engine::includes`].
+    pub(super) fn includes(&self, path: &Path, found: &Metadata) -> bool {
+        let is_ignored = path.as_os_str() != self.root.path && self.root.ignores(path, found.is_dir());
+        let is_unread =
+            || is_in_system_directory(self.relative(path)) || (self.policy.skips_caches && is_cache(path));
+        !(is_ignored
+            || Reason::of(self.policy, found, self.device).is_some()
+            || (found.is_dir() && is_unread()))
     }
 
     /// The entries are inspected in parallel, because one directory can hold most of a volume.
@@ -262,7 +245,6 @@ impl<'a> Volume<'a> {
         Some(Listed {
             name,
             is_directory,
-            is_earlier: false,
             found: found.map(|found| (Status::of(&found), Record::new(&found, self.device, attributes))),
         })
     }
