@@ -289,12 +289,11 @@ fn kopia_restores_ext4_exactly() {
 
 crate::support::on_both_engines! {
     |engine| &Fixture::with(engine);
-    device_that_the_operator_doubts_is_read_once_and_stays_doubtful, "needs kopia";
+    device_that_the_operator_doubts_stays_doubtful, "needs kopia";
 }
 
-fn device_that_the_operator_doubts_is_read_once_and_stays_doubtful(fixture: &Fixture) {
+fn device_that_the_operator_doubts_stays_doubtful(fixture: &Fixture) {
     fixture.device("disk", MIB);
     let run = fixture.back_up_device("in-use", &fixture.path("disk"));
     assert_eq!(run.taken()[0].changed_database.as_deref(), Some("disk.img"));
-    assert_eq!(run.repeats(), 0);
 }

@@ -176,7 +176,8 @@ fn link_in_place_of_a_directory_that_is_being_read_leads_nowhere() {
     fs::write(fixture.path("secret").join(file.file_name().unwrap()), PASSWORD).unwrap();
 
     let [directory, moved] = ["source/sub", "moved"].map(|name| fixture.path(name));
-    let run = change_at_first_upload(&bucket, fixture.item("uid"), || {
+    // In a live volume, a pass would replace whatever the walk has read there.
+    let run = change_at_first_upload(&bucket, fixture.item_of_copy("uid"), || {
         fs::rename(&directory, &moved).unwrap();
         symlink(fixture.path("secret"), &directory).unwrap();
     });

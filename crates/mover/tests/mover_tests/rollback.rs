@@ -9,7 +9,7 @@ mod holes;
 mod limits;
 mod metadata;
 mod metadata_lifetime;
-mod properties;
+pub mod properties;
 mod room;
 mod unusual_format;
 

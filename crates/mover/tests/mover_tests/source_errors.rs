@@ -114,7 +114,7 @@ fn directory_that_is_deleted_or_renamed_after_its_listing_does_not_fail_the_back
     });
 
     let taken = assert_restorable(fixture, &run);
-    assert_eq!((taken.files_failed, run.repeats()), (0, 0));
+    assert_eq!(taken.files_failed, 0);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use std::io::Read as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -104,12 +105,6 @@ impl Run {
             OperationResult::Batch { result_codes, .. } => result_codes,
             other => panic!("not a batch result: {other:?}"),
         }
-    }
-
-    /// How often a backup was repeated because files changed.
-    pub fn repeats(&self) -> usize {
-        let log = format!("{}{}", self.stdout, self.stderr);
-        log.matches("backing up again, because files changed").count()
     }
 
     pub fn taken(&self) -> Vec<TakenSnapshot> {
@@ -436,6 +431,27 @@ pub fn wait_until(what: &str, condition: impl Fn() -> bool) {
         assert!(started.elapsed() < Duration::from_secs(300), "timed out: {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Repeats `load` in another thread until `work` has ended.
+pub fn under_load<T>(mut load: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
+    struct Stop<'a>(&'a AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::SeqCst);
+        }
+    }
+
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_done);
+        scope.spawn(|| {
+            while !is_done.load(Ordering::SeqCst) {
+                load();
+            }
+        });
+        work()
+    })
 }
 
 pub fn random_bytes(length: usize) -> Vec<u8> {

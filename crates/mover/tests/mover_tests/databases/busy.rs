@@ -1,15 +1,13 @@
 //! Takes many backups beside an application that writes to an SQLite database all the time, and restores each of them.
 
-use super::{
-    Application, backup_command, changed_database, finding, in_pod, list, live_item, paused_item, taken,
-};
+use super::{Application, causes, changed_database, in_pod, list, live_item, restore, taken, walk};
 use crate::bucket::Bucket;
 use crate::restic_key::use_small_packs;
 use crate::restores::restore_item;
 use crate::support::{Fixture, on_both_engines};
-use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
+use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::restore::Existing;
-use holdfast_protocol::work::{EngineKind, Operation};
+use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -26,7 +24,8 @@ on_both_engines! {
 
 on_both_engines! {
     |engine| &Bucket::new(engine);
-    without_locks_backups_are_corrupt_and_reported: "slow, needs sqlite", "slow, needs kopia, sqlite";
+    torn_database_of_a_paused_application_is_corrupt_and_reported: "slow, needs sqlite", "slow, needs kopia, sqlite";
+    torn_database_is_read_again: "slow, needs sqlite", "slow, needs kopia, sqlite";
 }
 
 const BACKUPS: usize = 20;
@@ -49,13 +48,12 @@ enum Writer {
 }
 
 fn busy_database_is_backed_up_without_a_warning(fixture: &Fixture) {
-    let reported = back_up_beside(fixture, Writer::Continues, 2);
-    assert!(reported < 2, "{reported}");
+    assert_eq!(back_up_beside(fixture, Writer::Continues, 2), 0);
 }
 
 fn most_backups_of_a_busy_database_are_consistent(fixture: &Fixture) {
     let reported = back_up_beside(fixture, Writer::Continues, BACKUPS);
-    assert!(reported < BACKUPS / 2, "{reported}");
+    assert!(reported <= BACKUPS / 10, "{reported}");
 }
 
 fn backups_beside_a_killed_writer(fixture: &Fixture) {
@@ -70,9 +68,20 @@ fn backups_beside_a_truncating_writer(fixture: &Fixture) {
     back_up_beside(fixture, Writer::TruncatesLog, BACKUPS);
 }
 
+fn torn_database_of_a_paused_application_is_corrupt_and_reported(bucket: &Bucket) {
+    let (causes, commits) = tear(bucket, walk::paused_item(bucket));
+    assert_eq!((causes, commits), (vec!["app.db: Paused".to_owned()], None));
+}
+
+fn torn_database_is_read_again(bucket: &Bucket) {
+    assert_eq!(tear(bucket, walk::item(bucket)), (vec![], Some(0)));
+}
+
+/// Changes both ends of a database during the walk, and closes it. Returns the backup's doubts and its [`sound_commits`].
+///
 /// The database is larger than what an engine reads ahead of its uploads. While the first upload waits, the engine has
 /// therefore read the database's start, and cannot read its end.
-fn without_locks_backups_are_corrupt_and_reported(bucket: &Bucket) {
+fn tear(bucket: &Bucket, item: BackupItem) -> (Vec<String>, Option<u64>) {
     let fixture = &bucket.fixture;
     if fixture.engine == EngineKind::Restic {
         use_small_packs(&fixture.path("repository"), fixture.unique_id.as_ref().unwrap());
@@ -81,9 +90,7 @@ fn without_locks_backups_are_corrupt_and_reported(bucket: &Bucket) {
     create(&database, fixture.engine, "randomblob(480)");
     let mut application = connect(&database);
 
-    // The mover takes no locks through a writable mount.
-    let command = backup_command(bucket, paused_item(fixture, "uid"));
-    let run = bucket.pause_backup(command, || {
+    let run = bucket.pause_backup(walk::command(bucket, item), || {
         // The engine may read the log at any time, but the log never has both changes.
         for order in ["ASC", "DESC"] {
             let rows = format!("SELECT id FROM t ORDER BY id {order} LIMIT 100");
@@ -91,14 +98,15 @@ fn without_locks_backups_are_corrupt_and_reported(bucket: &Bucket) {
             assert_eq!(application.run(&update), "");
             assert_eq!(application.run("PRAGMA wal_checkpoint(TRUNCATE);"), "0|0|0");
         }
+        application.close();
     });
-    assert_eq!(finding(bucket, &run).as_deref(), Some("app.db"));
-
-    fixture.directory("target", 0o755);
-    let item = restore_item(fixture, &taken(&run), Existing::Reject);
-    bucket.run(Operation::Restore { item });
-    assert_eq!(sound_commits(&fixture.path("target/app.db")), None);
     assert_eq!(sound_commits(&database), Some(0));
+
+    restore(bucket, &taken(&run));
+    (
+        causes(bucket, &run),
+        sound_commits(&fixture.path("target/app.db")),
+    )
 }
 
 /// Takes `count` backups while an application writes to the database, and returns how many warn that the database changed.
@@ -107,7 +115,6 @@ fn back_up_beside(fixture: &Fixture, writer: Writer, count: usize) -> usize {
     let database = fixture.path("source/app.db");
     create(&database, fixture.engine, "zeroblob(480)");
 
-    // A backup cannot lock a database that the application opens later.
     let application = connect(&database);
     let commits = AtomicU64::new(0);
     let backups = thread::scope(|scope| {
@@ -163,11 +170,7 @@ fn take_backups(fixture: &Fixture, count: usize, commits: &AtomicU64) -> Vec<(Ta
 
         let earlier_commits = commits.load(Ordering::SeqCst);
         let run = fixture.finish(in_pod(fixture, &command, 0));
-
-        // The operator retries a Kopia backup from which the application has deleted a file, such as its log.
-        if run.class() != Some(FailureClass::SourceChanged) {
-            backups.push((taken(&run), earlier_commits));
-        }
+        backups.push((taken(&run), earlier_commits));
     }
     backups
 }

@@ -1,11 +1,11 @@
 //! Tests which changes during a live backup count as those of a database, and that the repository keeps the finding.
 
-use super::{Application, backup_command, changed_database, finding, list, paused_item, taken};
+use super::{
+    Application, backup_command, causes, changed_database, doubts, finding, list, paused_item, restore, taken,
+};
 use crate::bucket::Bucket;
-use crate::restores::restore_item;
 use crate::support::{batch, member, on_both_engines, random_bytes, source};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
-use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation, PinItem};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -65,6 +65,7 @@ fn changed_database_is_recorded_until_its_backup_is_deleted(bucket: &Bucket) {
     let only_snapshot = |is_pinned| {
         let [snapshot] = list(&bucket.fixture, &bucket.backend()).try_into().unwrap();
         assert_eq!(changed_database(&snapshot).as_deref(), Some("sub/table, 1"));
+        assert_eq!(doubts(&snapshot), ["control: Paused", "sub/table, 1: Paused"]);
         assert_eq!(snapshot.pinned, is_pinned);
         snapshot
     };
@@ -146,12 +147,12 @@ fn copy_made_file_by_file_reports_a_database_that_was_in_use(bucket: &Bucket) {
         metadata.read = Some(VolumeRead::CopiedAfter(jiff::Timestamp::now()));
         metadata.file_by_file = true;
         item.tags.extend([metadata.tag()]);
-        back_up(bucket, item, || ())
+        causes(bucket, &bucket.run(Operation::Backup { items: vec![item] }))
     };
 
-    assert_eq!(back_up_copy("idle"), None);
+    assert_eq!(back_up_copy("idle"), [""; 0]);
     write_page(&table, 0);
-    assert_eq!(back_up_copy("busy").as_deref(), Some("table"));
+    assert_eq!(back_up_copy("busy"), ["table: FileCopy"]);
 }
 
 fn safety_backup_records_a_changed_database(bucket: &Bucket) {
@@ -181,9 +182,7 @@ fn next_backup_does_not_reuse_a_copy_that_lacks_a_write_to_mapped_memory(bucket:
     let next = bucket.run(Operation::Backup { items });
     assert_eq!(finding(bucket, &next), None);
 
-    bucket.fixture.directory("target", 0o755);
-    let item = restore_item(&bucket.fixture, &taken(&next), Existing::Reject);
-    bucket.run(Operation::Restore { item });
+    restore(bucket, &taken(&next));
     bucket.fixture.assert_restored("");
 }
 
@@ -196,11 +195,11 @@ fn database_whose_manifest_changed_is_reported(bucket: &Bucket) {
 
     for (name, text, expected) in [
         ("000005.log", "commit", None),
-        ("MANIFEST-000004", "edit, edit", Some("sub/MANIFEST-000004")),
+        ("MANIFEST-000004", "edit, edit", Some("sub")),
         (
             "my.aof.manifest",
             "file my.aof.2.base.rdb seq 2 type b\n",
-            Some("sub/my.aof.manifest"),
+            Some("sub"),
         ),
     ] {
         assert_eq!(
@@ -214,7 +213,7 @@ fn database_whose_manifest_changed_is_reported(bucket: &Bucket) {
         write("CURRENT", "MANIFEST-000009\n");
         fs::remove_file(bucket.fixture.path("source/sub/MANIFEST-000004")).unwrap();
     };
-    assert!(back_up_live(bucket, "reopened", reopen).is_some());
+    assert_eq!(back_up_live(bucket, "reopened", reopen).as_deref(), Some("sub"));
 }
 
 fn running_postgres_is_reported_unless_the_backup_has_its_log(bucket: &Bucket) {
@@ -228,8 +227,9 @@ fn running_postgres_is_reported_unless_the_backup_has_its_log(bucket: &Bucket) {
         std::os::unix::fs::symlink(target, fixture.path("source/pg16/pg_wal")).unwrap();
     };
     let is_reported = |item| {
-        let found = finding(bucket, &bucket.run(Operation::Backup { items: vec![item] }));
-        found.inspect(|name| assert_eq!(name, "pg16/pg_wal")).is_some()
+        let found = causes(bucket, &bucket.run(Operation::Backup { items: vec![item] }));
+        assert!(found.iter().all(|doubt| doubt == "pg16: LogMissing"), "{found:?}");
+        !found.is_empty()
     };
 
     // An upgrade has left the old cluster with its own log.

@@ -2,20 +2,24 @@
 
 mod busy;
 mod detection;
+mod following;
 mod locks;
-mod repeats;
 mod restores;
 mod servers;
+mod settling;
 mod sqlite;
+mod walk;
 
 use crate::bucket::Bucket;
-use crate::support::{Fixture, PASSWORD, Run, random_bytes};
+use crate::restores::restore_item;
+use crate::support::{Fixture, PASSWORD, Run};
 use holdfast_engine::kopia::Kopia;
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine as _, Location, Password, SnapshotInfo};
 use holdfast_protocol::backend::BackendAccess;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::TakenSnapshot;
+use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -30,7 +34,7 @@ fn live_item(fixture: &Fixture, uid: &str) -> BackupItem {
     }
 }
 
-/// Like [`live_item`], but the mover reports a changed database without repeating the backup.
+/// Like [`live_item`], but the mover reports a changed database at once, unless it is SQLite with a connection in WAL mode.
 fn paused_item(fixture: &Fixture, uid: &str) -> BackupItem {
     BackupItem {
         is_paused: true,
@@ -38,10 +42,31 @@ fn paused_item(fixture: &Fixture, uid: &str) -> BackupItem {
     }
 }
 
-/// Adds new data to the volume, so that [`Bucket::pause_backup`] can pause the returned command.
+/// Adds new data to the volume, so that [`Bucket::pause_backup`] can pause the returned command during its walk.
 fn backup_command(bucket: &Bucket, item: BackupItem) -> Command {
-    fs::write(bucket.fixture.path("source/new"), random_bytes(1000)).unwrap();
-    bucket.command(bucket.fixture.spec(Operation::Backup { items: vec![item] }))
+    walk::add_pack(bucket, &bucket.fixture.path("source"));
+    walk::command(bucket, item)
+}
+
+/// Runs `command` as the last arguments of `wrapper`.
+fn wrapped(wrapper: &[&str], command: &Command) -> Command {
+    let mut wrapped = Command::new(wrapper[0]);
+    wrapped
+        .current_dir(command.get_current_dir().unwrap_or(Path::new(".")))
+        .args(&wrapper[1..])
+        .arg(command.get_program())
+        .args(command.get_args())
+        .envs(command.get_envs().map(|(key, value)| (key, value.unwrap())));
+    wrapped
+}
+
+/// Leaves the mover's `command` room for copies of 256 KiB.
+fn with_little_scratch_space(bucket: &Bucket, command: &Command) -> Command {
+    bucket.fixture.directory("scratch", 0o777);
+    let script = r#"mount -t tmpfs -o size=1m scratch "$TMPDIR" && exec "$0" "$@""#;
+    let mut mounted = wrapped(&["unshare", "--mount", "sh", "-c", script], command);
+    mounted.env("TMPDIR", bucket.fixture.path("scratch"));
+    mounted
 }
 
 /// Runs the mover's `command` with a read-only mount of `volume`, after the programs in `wrappers`.
@@ -93,12 +118,47 @@ fn taken(run: &Run) -> TakenSnapshot {
     run.taken().remove(0)
 }
 
-/// The changed database that the repository records under the ID that the backup has reported.
+/// The databases that a snapshot names as doubtful, each as `name: cause`.
+fn doubts(snapshot: &SnapshotInfo) -> Vec<String> {
+    let metadata = BackupMetadata::from_tags(&snapshot.tags).unwrap();
+    let listed = metadata.doubtful_databases;
+    let is_first_listed = metadata.changed_database.map(|name| listed.contains_key(&name));
+    assert_eq!(is_first_listed, (!listed.is_empty()).then_some(true));
+    listed
+        .iter()
+        .map(|(name, cause)| format!("{name}: {cause}"))
+        .collect()
+}
+
+/// The snapshot that the repository has under the ID that the backup has reported.
+#[track_caller]
+fn saved(bucket: &Bucket, run: &Run) -> SnapshotInfo {
+    let backup = taken(run);
+    let mut listed = list(&bucket.fixture, &bucket.backend()).into_iter();
+    let snapshot = listed.find(|snapshot| snapshot.id == backup.snapshot_id).unwrap();
+    let metadata = BackupMetadata::from_tags(&snapshot.tags).unwrap();
+    assert_eq!(metadata.doubtful_databases, backup.doubtful_databases);
+    snapshot
+}
+
+/// The backup's first doubtful database.
 #[track_caller]
 fn finding(bucket: &Bucket, run: &Run) -> Option<String> {
-    let id = taken(run).snapshot_id;
-    let listed = list(&bucket.fixture, &bucket.backend());
-    changed_database(listed.iter().find(|snapshot| snapshot.id == id).unwrap())
+    changed_database(&saved(bucket, run))
+}
+
+/// The backup's [`doubts`].
+#[track_caller]
+fn causes(bucket: &Bucket, run: &Run) -> Vec<String> {
+    doubts(&saved(bucket, run))
+}
+
+/// Replaces the volume `target`.
+fn restore(bucket: &Bucket, backup: &TakenSnapshot) {
+    let _ = fs::remove_dir_all(bucket.fixture.path("target"));
+    bucket.fixture.directory("target", 0o755);
+    let item = restore_item(&bucket.fixture, backup, Existing::Reject);
+    bucket.run(Operation::Restore { item });
 }
 
 /// A connection in a process of the sqlite3 program. Dropping it kills the process.

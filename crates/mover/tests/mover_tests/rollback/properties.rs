@@ -267,7 +267,7 @@ pub(super) fn all_properties(path: &Path) -> String {
 }
 
 /// The properties and the time of each entry under `root`, and the first name of each regular file.
-pub(super) fn everything(root: &Path) -> BTreeMap<PathBuf, String> {
+pub fn everything(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut first_names = BTreeMap::new();
     let all = describe(root, |path| {
         (all_properties(path), path.symlink_metadata().unwrap())

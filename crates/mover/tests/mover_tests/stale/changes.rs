@@ -2,19 +2,16 @@
 
 use crate::kopia::{change_pins, connect, manifests, tags_of};
 use crate::races::{before_reading, change_before_reading, through_server};
-use crate::replication::replicate;
 use crate::restores::restore_item;
-use crate::support::{Fixture, Run, batch, member, on_both_engines, source};
+use crate::support::{Fixture, Run, on_both_engines, under_load};
 use holdfast_devcluster::loop_volume::{FileSystem, LoopVolume};
 use holdfast_protocol::metadata::BackupMetadata;
-use holdfast_protocol::replication::{DeleteExtra, Replicated, snapshot_key};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 on_both_engines! {
@@ -26,7 +23,7 @@ on_both_engines! {
     large_volume_with_new_ctimes_is_read_only_around_a_rollback: "slow", "slow, needs kopia";
     edit_of_the_only_large_file_is_not_postponed: "slow", "slow, needs kopia";
     volume_whose_files_are_being_replaced_is_backed_up, "slow, needs kopia";
-    live_btrfs_backup_has_every_replaced_file_or_is_partial: "slow, needs btrfs", "slow, needs kopia, btrfs";
+    live_btrfs_backup_has_every_replaced_file: "slow, needs btrfs", "slow, needs kopia, btrfs";
 }
 
 fn item(fixture: &Fixture, uid: &str, safety: bool) -> BackupItem {
@@ -246,90 +243,26 @@ fn edit_during_the_previous_backup_is_backed_up() {
     assert_eq!(restored(fixture, &back_up(fixture, "next"), "song"), "new");
 }
 
-/// A script with which the first `attempts` do not find `sub/b`, although that path exists before and after them. They lose
-/// it in the directory that they have open, and a copy takes the directory's place.
-fn hiding(fixture: &Fixture, attempts: usize) -> String {
-    let hide = "old=old-$(wc -l < attempts); mv source $old && cp -a $old source && rm $old/sub/b";
-    before_reading(
-        fixture,
-        &format!("echo >> attempts; [ $(wc -l < attempts) -gt {attempts} ] || {{ {hide}; }}"),
-    )
-}
-
+/// The walk does not find `sub/b`, although that path exists before and after it. It loses the file in the directory that it
+/// has open, and a copy takes the directory's place.
 #[test]
 #[ignore = "needs kopia"]
-fn backup_that_lacks_a_file_is_repeated() {
+fn file_that_the_walk_misses_is_backed_up() {
     let fixture = &Fixture::with(EngineKind::Kopia);
     fs::write(fixture.path("source/a"), crate::support::random_bytes(100_000)).unwrap();
-    let repeated = run(fixture, item(fixture, "uid", false), &hiding(fixture, 1));
+    let hide = before_reading(fixture, "mv source old && cp -a old source && rm old/sub/b");
+    let backup = run(fixture, item(fixture, "uid", false), &hide);
 
-    let taken = &repeated.taken()[0];
-    assert_eq!((taken.files_failed, taken.files_unchanged), (0, 1));
+    let taken = &backup.taken()[0];
+    assert_eq!((taken.files_failed, taken.size_bytes), (0, 100_500));
     assert!(
         taken.first_of_source && taken.bytes_new > Some(100_000),
         "{taken:?}"
     );
-    restore(fixture, &repeated);
+    restore(fixture, &backup);
     fixture.assert_restored("");
     connect(fixture);
     assert_eq!(manifests(fixture).len(), 1);
-}
-
-#[test]
-#[ignore = "needs kopia"]
-fn replaced_attempt_in_the_copy_stops_no_replication() {
-    for is_pruned in [false, true] {
-        let fixture = &Fixture::with(EngineKind::Kopia);
-        // The attempts start in different seconds, so that the key of one does not name the other.
-        let copy = before_reading(
-            fixture,
-            "if [ -e attempts ]; then cp -a repository copy; else sleep 1; fi",
-        );
-        let script = format!("{copy}\n{}", hiding(fixture, 1));
-        let taken = run(fixture, item(fixture, "uid", false), &script)
-            .taken()
-            .remove(0);
-        assert!(fixture.path("copy").exists());
-
-        let mut rules = DeleteExtra::default();
-        if is_pruned {
-            assert_eq!(fixture.run(batch(vec![member(&taken)])).result_codes(), "D");
-            rules.deleted.insert(snapshot_key(&source(), taken.start_time));
-        }
-        let result = replicate(fixture, Some(rules));
-        assert!(
-            matches!(result, Replicated::Copied { .. }),
-            "{is_pruned}: {result:?}"
-        );
-    }
-}
-
-#[test]
-#[ignore = "needs kopia"]
-fn backup_that_lacks_a_file_three_times_is_partial() {
-    let fixture = &Fixture::with(EngineKind::Kopia);
-    let partial = run(fixture, item(fixture, "uid", false), &hiding(fixture, 9));
-
-    assert_eq!(partial.taken()[0].files_failed, 1);
-    assert!(partial.stderr.contains("sub/b"), "{}", partial.stderr);
-    assert_eq!(fs::read(fixture.path("attempts")).unwrap().len(), 3);
-    connect(fixture);
-    assert_eq!(manifests(fixture).len(), 1);
-}
-
-#[test]
-#[ignore = "slow, needs kopia"]
-fn first_attempt_is_kept_as_partial_if_the_repetition_fails() {
-    let fixture = &Fixture::with(EngineKind::Kopia);
-    let fail = before_reading(fixture, "[ ! -e attempts ]");
-    let script = format!("{fail}\n{}", hiding(fixture, 1));
-
-    let partial = run(fixture, item(fixture, "uid", false), &script);
-    assert_eq!(partial.taken()[0].files_failed, 1);
-    assert_eq!(restored(fixture, &partial, "a").len(), 1000);
-
-    // The pod may be lost before the operator has read that result.
-    assert_eq!(back_up(fixture, "uid").taken()[0].files_failed, 0);
 }
 
 #[test]
@@ -340,17 +273,14 @@ fn deleted_file_is_not_missing() {
     let run = change_before_reading(fixture, "rm source/sub/b", Operation::Backup { items });
 
     let taken = &run.taken()[0];
-    assert_eq!(
-        (taken.files_failed, taken.size_bytes, run.repeats()),
-        (0, 1000, 0)
-    );
+    assert_eq!((taken.files_failed, taken.size_bytes), (0, 1000));
 }
 
 fn volume_whose_files_are_being_replaced_is_backed_up(fixture: &Fixture) {
     back_up_while_replacing(fixture, &fixture.path("source"), 20);
 }
 
-fn live_btrfs_backup_has_every_replaced_file_or_is_partial(fixture: &Fixture) {
+fn live_btrfs_backup_has_every_replaced_file(fixture: &Fixture) {
     let volume =
         LoopVolume::format(&fixture.path("image"), FileSystem::Btrfs, FileSystem::SMALL_MIB).unwrap();
     back_up_while_replacing(fixture, volume.path(), 3000);
@@ -366,22 +296,19 @@ fn back_up_while_replacing(fixture: &Fixture, root: &Path, files: usize) {
     };
     (0..files).for_each(save);
 
-    let is_done = AtomicBool::new(false);
-    let backups: Vec<_> = std::thread::scope(|scope| {
-        scope.spawn(|| {
-            for number in (0..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
-                save(number * 7);
-                std::thread::sleep(Duration::from_millis(1));
-            }
-        });
-        let backups = ["1", "2"].map(|uid| {
+    let mut number = 0;
+    let load = || {
+        number += 7;
+        save(number);
+        std::thread::sleep(Duration::from_millis(1));
+    };
+    let backups = under_load(load, || {
+        ["1", "2"].map(|uid| {
             let mut item = item(fixture, uid, false);
             item.read_from = root.display().to_string();
             item.options.ignore = Some(vec!["temporary".to_owned()]);
             fixture.run(Operation::Backup { items: vec![item] })
-        });
-        is_done.store(true, Ordering::Relaxed);
-        backups.into()
+        })
     });
 
     for backup in backups {
@@ -390,10 +317,6 @@ fn back_up_while_replacing(fixture: &Fixture, root: &Path, files: usize) {
             .unwrap()
             .count();
         let failed = backup.taken()[0].files_failed;
-        println!(
-            "{stored} stored, {failed} missing, repeated: {}",
-            backup.stderr.contains("lacks")
-        );
-        assert_eq!(stored < files, failed > 0, "{stored} files: {}", backup.stderr);
+        assert_eq!((stored, failed), (files, 0), "{}", backup.stderr);
     }
 }
