@@ -41,16 +41,17 @@ jobs:
               rustup component add clippy rustfmt
               [ -n "$STAGE" ] || exec .ci/run
               apt-get update
-              DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends postgresql sqlite3
+              DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends postgresql sqlite3 \
+                mariadb-server rocksdb-tools
               .ci/run --full --only "$STAGE"'
-      - name: Fail if the stage ran no test, or skipped one that needs neither Cozystack nor Velero
+      - name: Fail if the stage ran no test, or skipped one that needs none of Cozystack, Velero and MongoDB
         if: inputs.stage
         env:
           STAGE: ${{ inputs.stage }}
         run: |
           awk -F '\t' -v stage="$STAGE" '
             $2 == stage && $4 == "Passed" { passed = 1 }
-            NR > 1 && $4 != "Passed" && $4 !~ /HOLDFAST_E2E_(COZYSTACK|VELERO)/ { print; failed = 1 }
+            NR > 1 && $4 != "Passed" && $4 !~ /HOLDFAST_E2E_(COZYSTACK|VELERO)|mongod/ { print; failed = 1 }
             END { if (!passed) print "No test passed in stage " stage; exit (failed || !passed) }
           ' target/test/results.tsv
       - uses: actions/upload-artifact@v4

@@ -68,7 +68,11 @@ impl fmt::Display for ContentId {
         if self.is_metadata() {
             write!(f, "{}", char::from(self.prefix))?;
         }
-        f.write_str(&hex::encode(self.hash()))
+        // A backup formats an ID several times for each file, and `hex::encode` would allocate each time.
+        let mut digits = [0; 2 * MAX_HASH_BYTES];
+        let digits = &mut digits[..2 * self.hash().len()];
+        hex::encode_to_slice(self.hash(), digits).map_err(|_| fmt::Error)?;
+        f.write_str(str::from_utf8(digits).map_err(|_| fmt::Error)?)
     }
 }
 

@@ -42,17 +42,20 @@ fn explain(cause: Option<DoubtCause>) -> (&'static str, &'static str) {
             DUMP,
         ),
         Some(DoubtCause::LogMissing) => (
-            "had a log that is excluded or on another volume",
-            "keep the log on this volume and do not exclude it, or back up a dump",
+            "had a log that is excluded or outside its directory",
+            "keep the log in that directory and do not exclude it, or back up a dump",
         ),
-        Some(DoubtCause::Tablespace) => ("had a tablespace, and changed during the backup", DUMP),
+        Some(DoubtCause::Tablespace) => (
+            "had a tablespace or a symlink, and changed during the backup",
+            DUMP,
+        ),
         Some(DoubtCause::NetworkStorage) => (
             "changed on a network file system, which can hide changes from a backup",
             "add hooks that pause the application, or back up a dump",
         ),
         Some(DoubtCause::Paused) => (
-            "changed although a hook had paused the application",
-            "make the beforeSnapshot hooks stop all writes, or back up a dump",
+            "changed although the policy's hooks should have paused the application",
+            "make the beforeSnapshot hooks stop all writes, remove the afterSnapshot hooks, or back up a dump",
         ),
         Some(DoubtCause::FileCopy) => (
             "changed while the storage driver copied the volume file by file",

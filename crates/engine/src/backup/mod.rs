@@ -47,12 +47,12 @@ pub(crate) fn prepare(
 ) -> Result<Prepared, EngineError> {
     let started = jiff::Timestamp::now();
     let risk = Risk::of(parent);
-    let mut surveyed = live::Surveyed::default();
-    if let Ok(root) = request.read_from.metadata() {
+    let root = request.read_from.metadata();
+    let mut survey = survey(request, risk)?;
+    let mut surveyed = std::mem::take(&mut survey.surveyed);
+    if let Ok(root) = root {
         surveyed.add(&request.read_from, &root);
     }
-    let mut survey = survey(request, risk)?;
-    surveyed.merge(std::mem::take(&mut survey.surveyed));
     surveyed.finish();
     let mut changes = std::mem::take(&mut survey.changes);
     let paged_files = std::mem::take(&mut survey.paged_files);

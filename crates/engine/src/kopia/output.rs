@@ -359,7 +359,7 @@ pub(super) struct Row {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::backup::databases;
+    use holdfast_protocol::metadata::BackupMetadata;
 
     const ROW: &str = r#"{"id":"2538cfac0f51c8f3e9eb2251cabb1bb8","source":{"host":"apps","userName":"wiki","path":"/data"},
         "startTime":"2026-11-30T05:22:11.159073471Z","rootEntry":{"summ":{"size":7}},"stats":{"cachedFiles":1}}"#;
@@ -387,7 +387,10 @@ mod tests {
 
         let text = format!("[{},{rewritten},{next_day}]", with(""));
         let snapshots = listing("it failed", text.as_bytes(), "").unwrap().snapshots;
-        let names: Vec<_> = snapshots.iter().map(|s| databases::recorded(&s.tags)).collect();
+        let names: Vec<_> = snapshots
+            .iter()
+            .map(|s| BackupMetadata::from_tags(&s.tags)?.changed_database)
+            .collect();
         assert_eq!(names, [Some("a.db".to_owned()), Some("a.db".to_owned()), None]);
         assert!(snapshots.iter().all(|snapshot| !snapshot.pinned));
     }

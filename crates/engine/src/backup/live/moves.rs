@@ -7,6 +7,10 @@ use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+/// A pass misses a file that moves to a directory that it has listed already. Gathering ends after this many passes that find no
+/// further moved file, or after the first number if none has moved at all.
+const FRUITLESS_PASSES: (usize, usize) = (2, 30);
+
 /// Where a pass has last seen each moved file, by its device and inode.
 #[derive(Default)]
 pub(super) struct Moves(Mutex<HashMap<(u64, u64), (PathBuf, Capture)>>);
@@ -21,6 +25,22 @@ impl Moves {
         let mut all = self.0.lock();
         if (has_moved || all.contains_key(&inode(capture))) && capture.links().is_some() {
             all.insert(inode(capture), (path.to_owned(), capture.clone()));
+        }
+    }
+
+    /// Repeats `pass` while it finds further files, and returns that there is time for more.
+    pub(super) fn gather(&self, mut pass: impl FnMut() -> bool) {
+        let (mut known, mut fruitless) = (self.0.lock().len(), 0);
+        while fruitless
+            < if known == 0 {
+                FRUITLESS_PASSES.0
+            } else {
+                FRUITLESS_PASSES.1
+            }
+            && pass()
+        {
+            let count = self.0.lock().len();
+            (known, fruitless) = (count, if count == known { fruitless + 1 } else { 0 });
         }
     }
 

@@ -34,8 +34,6 @@ const MIN_PASSES: usize = 4;
 pub(super) const BRIEFLY: Duration = Duration::from_millis(100);
 /// How long a directory gets that has no busy subdirectory.
 const PATIENTLY: Duration = Duration::from_millis(500);
-/// A pass misses a file that moves to a directory that it has listed already, but hardly in each of so many.
-const GATHERING_PASSES: usize = 3;
 /// In a larger directory, the later passes look only at the entries that are new or have changed before.
 const MANY_ENTRIES: usize = 1_000;
 /// The most bytes that the engine reads again of files that have changed in place.
@@ -146,9 +144,10 @@ impl<'a> Passes<'a> {
         }
 
         self.split(handle, path, patch);
-        for _ in 0..GATHERING_PASSES {
+        self.moves.gather(|| {
             self.directory(handle, path, patch, Reach::Arrivals);
-        }
+            !self.volume.is_late()
+        });
         self.moves.place(patch);
         let is_of_database = |_: &Path, capture: &Capture| capture.role != Role::Plain;
         self.overwrites.load(Ordering::Relaxed) == before && patch.outdated(path, &is_of_database).is_empty()
@@ -294,7 +293,7 @@ impl<'a> Passes<'a> {
             Reach::OwnFiles if is_followed => return false,
             Reach::Arrivals if is_followed => reach,
             Reach::Arrivals => {
-                let is_kept = matches!(slot, Some(Slot::File(capture)) if capture.found.ino() == found.ino());
+                let is_kept = matches!(slot, Some(Slot::File(capture)) if capture.is_of(&found));
                 if is_kept || !self.volume.surveyed.existed(&found) {
                     return false;
                 }

@@ -2,8 +2,10 @@
 
 use crate::backup::changes::{changed, created, modified};
 use jiff::{SignedDuration, Timestamp};
+use std::collections::HashMap;
 use std::fs::Metadata;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
+use std::num::NonZeroU32;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -51,13 +53,18 @@ impl Stamp {
 
 #[derive(Debug, Default)]
 pub(crate) struct Surveyed {
-    /// Three for each entry: of its path with its state, of its path with its inode, and of its identity.
-    digests: Vec<u64>,
+    /// For the digest of each path, the end of the entry's inode number and, if its stamp was firm, a digest of its state.
+    places: HashMap<u64, (u32, Option<NonZeroU32>)>,
+    identities: Vec<u64>,
     pub(super) markers: Vec<PathBuf>,
 }
 
 fn digest(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+fn short_state(found: &Metadata) -> NonZeroU32 {
+    NonZeroU32::MIN | digest(state(found)) as u32
 }
 
 /// A file system reuses inode numbers, and a move keeps both of these times.
@@ -67,11 +74,10 @@ fn identity(found: &Metadata) -> u64 {
 
 impl Surveyed {
     pub(crate) fn add(&mut self, path: &Path, found: &Metadata) {
-        let at = digest(path.as_os_str());
-        self.digests.extend([digest((at, found.ino())), identity(found)]);
-        if Stamp::of(found).is_firm {
-            self.digests.push(digest((at, state(found))));
-        }
+        let state = Stamp::of(found).is_firm.then(|| short_state(found));
+        self.places
+            .insert(digest(path.as_os_str()), (found.ino() as u32, state));
+        self.identities.push(identity(found));
         if found.is_file()
             && path
                 .file_name()
@@ -82,31 +88,31 @@ impl Surveyed {
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
-        self.digests.extend(other.digests);
+        self.places.extend(other.places);
+        self.identities.extend(other.identities);
         self.markers.extend(other.markers);
     }
 
-    /// Must precede the questions.
+    /// Must precede [`Self::existed`].
     pub(crate) fn finish(&mut self) {
-        self.digests.sort_unstable();
-    }
-
-    fn has(&self, digest: u64) -> bool {
-        self.digests.binary_search(&digest).is_ok()
+        self.identities.sort_unstable();
     }
 
     /// Whether the entry is as it was. Only a local file system is certain to keep its inode numbers.
     pub(super) fn is_unchanged(&self, path: &Path, found: &Metadata, is_local: bool) -> bool {
-        let at = digest(path.as_os_str());
-        self.has(digest((at, state(found)))) && (!is_local || self.has(digest((at, found.ino()))))
+        let place = self.places.get(&digest(path.as_os_str()));
+        place.is_some_and(|(inode, state)| {
+            *state == Some(short_state(found)) && (!is_local || *inode == found.ino() as u32)
+        })
     }
 
     pub(super) fn was_at(&self, path: &Path, inode: u64) -> bool {
-        self.has(digest((digest(path.as_os_str()), inode)))
+        let place = self.places.get(&digest(path.as_os_str()));
+        place.is_some_and(|(earlier, _)| *earlier == inode as u32)
     }
 
     /// Whether the entry was anywhere in the volume.
     pub(super) fn existed(&self, found: &Metadata) -> bool {
-        self.has(identity(found))
+        self.identities.binary_search(&identity(found)).is_ok()
     }
 }

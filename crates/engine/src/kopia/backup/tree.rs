@@ -96,7 +96,10 @@ impl Tree<'_> {
             let outcome = self.outcome(handle, directory, listed, earlier);
             outcome.map(|outcome| Some((name, outcome?))).transpose()
         };
-        let listed = self.volume.entries(handle, directory)?.into_par_iter();
+        let listed = self
+            .volume
+            .entries(handle, directory, self.is_live)?
+            .into_par_iter();
         let outcomes = listed.filter_map(store).collect::<Result<_, _>>()?;
         drop(earlier);
         Ok(Stored::write(self.objects, (Status::of(&found), own), outcomes)?)

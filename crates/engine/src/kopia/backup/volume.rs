@@ -128,10 +128,17 @@ impl<'a> Volume<'a> {
         });
     }
 
-    /// The present entries of a directory. It is listed again unless the survey's listing still holds.
-    pub(super) fn entries(&self, handle: &Handle, directory: &Directory) -> io::Result<Vec<Listed>> {
+    /// The entries of a directory. That of a live volume is listed again unless the survey's listing still holds.
+    pub(super) fn entries(
+        &self,
+        handle: &Handle,
+        directory: &Directory,
+        is_live: bool,
+    ) -> io::Result<Vec<Listed>> {
         let listing = self.listings.lock().remove(&directory.path);
-        match listing.filter(|listing| listing.version.is_some() && listing.version == version(handle)) {
+        let holds =
+            |listing: &Listing| !is_live || (listing.version.is_some() && listing.version == version(handle));
+        match listing.filter(holds) {
             Some(listing) => postcard::from_bytes(&listing.entries).map_err(io::Error::other),
             None => self.list(handle, directory, None),
         }

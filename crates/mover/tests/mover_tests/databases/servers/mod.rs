@@ -16,14 +16,12 @@ mod sqlite;
 use super::{live_item, taken};
 use crate::bucket::Bucket;
 use crate::restores::restore_item;
-use crate::support::{Fixture, Run, random_bytes};
+use crate::support::{Fixture, Run, random_bytes, under_load};
 use holdfast_protocol::outcome::TakenSnapshot;
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupItem, EngineKind, Operation};
 use std::fs;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 /// The number of commits that an application finds in a copy, or what is wrong with the copy.
 type Verdict = Result<u64, String>;
@@ -86,27 +84,6 @@ fn damage(verdict: Verdict, commits: u64) -> Option<String> {
 fn empty_target(fixture: &Fixture) {
     let _ = fs::remove_dir_all(fixture.path("target"));
     fixture.directory("target", 0o755);
-}
-
-/// Repeats `load` in another thread until `work` has ended.
-fn under_load<T>(mut load: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, Ordering::SeqCst);
-        }
-    }
-
-    let is_done = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let _stop = Stop(&is_done);
-        scope.spawn(|| {
-            while !is_done.load(Ordering::SeqCst) {
-                load();
-            }
-        });
-        work()
-    })
 }
 
 /// Takes `count` backups while `load` repeats. Restores each good one, and asserts that `check` then finds at least the

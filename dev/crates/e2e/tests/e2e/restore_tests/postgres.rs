@@ -146,7 +146,8 @@ async fn rollback_returns_the_dropped_table_of_a_busy_database_on_a_live_volume(
     reader.scenario.end().await
 }
 
-const WARNING: &str = "may be inconsistent because pgdata had a log that is excluded or on another volume";
+const WARNING: &str =
+    "may be inconsistent because pgdata had a log that is excluded or outside its directory";
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, databases"]
