@@ -53,7 +53,6 @@ pub(crate) fn prepare(
     if let Ok(root) = root {
         surveyed.add(&request.read_from, &root);
     }
-    surveyed.finish();
     let mut changes = std::mem::take(&mut survey.changes);
     let paged_files = std::mem::take(&mut survey.paged_files);
 

@@ -3,10 +3,15 @@
 
 use super::Inventory;
 use super::walk::{ChunkWalk, Scope};
-use crate::{EngineError, SnapshotInfo};
+use crate::source::Chunk;
+use crate::{EngineError, SnapshotInfo, threads};
 use holdfast_protocol::ids::SnapshotId;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{self, TrySendError};
 use std::time::{Duration, Instant};
+
+const BATCH_CHUNKS: usize = 1_000;
 
 /// Implements [`crate::Repository::measure`] with the source that `open` returns.
 pub(crate) fn measure<S: Inventory>(
@@ -62,19 +67,39 @@ fn measure_group<S: Inventory>(
     let mut sizes = Vec::new();
 
     for snapshot in snapshots {
-        let mut measured = Measured {
-            id: snapshot.id.clone(),
-            bytes: 0,
-            lacks_chunks: false,
+        let root = source.stored_root(snapshot)?;
+        let (bytes, lacks_chunks) = (AtomicU64::new(0), AtomicBool::new(false));
+        let add = |chunks: Vec<Chunk>| {
+            chunks.iter().try_for_each(|chunk| {
+                match source.position(chunk)? {
+                    Some(range) => _ = bytes.fetch_add(range.length + S::INDEX_BYTES, Ordering::Relaxed),
+                    None => lacks_chunks.store(true, Ordering::Relaxed),
+                }
+                Ok(())
+            })
         };
-        walk.visit_new(snapshot, source.stored_root(snapshot)?, &mut |_, chunk| {
-            match source.position(&chunk)? {
-                Some(range) => measured.bytes += range.length + S::INDEX_BYTES,
-                None => measured.lacks_chunks = true,
-            }
-            Ok(())
-        })?;
-        sizes.push(measured);
+
+        // Searching the index takes as long as the walk, so another thread does that while it keeps up.
+        let (sender, batches) = mpsc::sync_channel(8);
+        let (walk, add, mut batch) = (&mut walk, &add, Vec::new());
+        let visit_all = move || {
+            walk.visit_new(snapshot, root, &mut |_, chunk| {
+                batch.push(chunk);
+                match (batch.len() >= BATCH_CHUNKS).then(|| sender.try_send(std::mem::take(&mut batch))) {
+                    Some(Err(TrySendError::Full(batch) | TrySendError::Disconnected(batch))) => add(batch),
+                    Some(Ok(())) | None => Ok(()),
+                }
+            })?;
+            add(batch)
+        };
+        let (visited, searched) = threads::join(visit_all, move || batches.into_iter().try_for_each(add));
+        visited.and(searched)?;
+
+        sizes.push(Measured {
+            id: snapshot.id.clone(),
+            bytes: bytes.into_inner(),
+            lacks_chunks: lacks_chunks.into_inner(),
+        });
     }
     Ok(sizes)
 }

@@ -22,7 +22,7 @@ pub(crate) use capture::{Capture, Content, raise_descriptor_limit};
 pub(crate) use patch::{Patch, Slot};
 pub(crate) use surveyed::Surveyed;
 
-use super::databases::{self, MODIFICATION_LAG, Watch};
+use super::databases::{self, Watch};
 use super::survey::display;
 use super::{Prepared, changes, read_error};
 use crate::restore::Handle;
@@ -104,8 +104,8 @@ struct Volume<'a> {
     room: Room,
     is_local: bool,
     is_paused: bool,
-    /// A file of a database whose ctime is later may have writes that its times do not show.
-    written_since: Timestamp,
+    /// The time before the survey.
+    started: Timestamp,
     walk: Walk,
     deadline: Option<Instant>,
 }
@@ -123,6 +123,11 @@ impl Volume<'_> {
 
     fn is_unchanged(&self, path: &Path, found: &Metadata) -> bool {
         self.surveyed.is_unchanged(path, found, self.is_local)
+    }
+
+    /// Whether the entry is older than the backup. A move keeps both of these times, and the survey can miss a moving entry.
+    fn existed(&self, found: &Metadata) -> bool {
+        changes::created(found).or_else(|| changes::modified(found)) < Some(self.started)
     }
 
     fn is_late(&self) -> bool {
@@ -217,7 +222,7 @@ pub(crate) fn read(
             watch: Watch::start(files),
             room: Room::new(),
             is_paused: request.is_paused,
-            written_since: prepared.started - MODIFICATION_LAG,
+            started: prepared.started,
             walk: Walk::default(),
             deadline: None,
             root,

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// A pass misses a file that moves to a directory that it has listed already. Gathering ends after this many passes that find no
-/// further moved file, or after the first number if none has moved at all.
+/// A pass misses a file that moves to a directory that it has listed already. Gathering ends after some passes that find no
+/// further moved file: the more files have moved, the more passes.
 const FRUITLESS_PASSES: (usize, usize) = (2, 30);
 
 /// Where a pass has last seen each moved file, by its device and inode.
@@ -31,14 +31,7 @@ impl Moves {
     /// Repeats `pass` while it finds further files, and returns that there is time for more.
     pub(super) fn gather(&self, mut pass: impl FnMut() -> bool) {
         let (mut known, mut fruitless) = (self.0.lock().len(), 0);
-        while fruitless
-            < if known == 0 {
-                FRUITLESS_PASSES.0
-            } else {
-                FRUITLESS_PASSES.1
-            }
-            && pass()
-        {
+        while fruitless < known.clamp(FRUITLESS_PASSES.0, FRUITLESS_PASSES.1) && pass() {
             let count = self.0.lock().len();
             (known, fruitless) = (count, if count == known { fruitless + 1 } else { 0 });
         }

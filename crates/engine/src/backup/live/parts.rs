@@ -33,9 +33,7 @@ pub(super) fn marked(marker: &Path) -> Option<(&Path, Kind)> {
             .is_ok_and(|found| found.is_dir())
     };
     match marker.file_name()?.to_str()? {
-        "pg_control" => directory
-            .ends_with("global")
-            .then_some((directory.parent()?, Kind::Postgres)),
+        "pg_control" => Some((directory.parent()?, Kind::Postgres)),
         "HEAD" => (has("objects") && has("refs")).then_some((directory, Kind::Git)),
         _ => Some((directory, Kind::Server)),
     }

@@ -10,7 +10,7 @@ use super::parts::Kind;
 use super::patch::{Listing, Patch, Slot};
 use super::surveyed::Stamp;
 use crate::backup::changes::changed;
-use crate::backup::databases::is_lock_file;
+use crate::backup::databases::{MODIFICATION_LAG, is_lock_file};
 use crate::database_logs::{JOURNAL_SUFFIX, WAL_SUFFIX, with_suffix};
 use crate::files::MAX_PATH_BYTES;
 use crate::restore::Handle;
@@ -294,7 +294,7 @@ impl<'a> Passes<'a> {
             Reach::Arrivals if is_followed => reach,
             Reach::Arrivals => {
                 let is_kept = matches!(slot, Some(Slot::File(capture)) if capture.is_of(&found));
-                if is_kept || !self.volume.surveyed.existed(&found) {
+                if is_kept || !self.volume.existed(&found) {
                     return false;
                 }
                 Reach::Everything
@@ -364,8 +364,7 @@ impl<'a> Passes<'a> {
             }
             *slot = Some(Slot::Earlier);
         } else {
-            let has_moved =
-                self.kind == Kind::Rest && !is_in_place && self.volume.surveyed.existed(&capture.found);
+            let has_moved = self.kind == Kind::Rest && !is_in_place && self.volume.existed(&capture.found);
             self.moves.note(self.volume.relative(path), &capture, has_moved);
             *slot = Some(Slot::File(capture));
         }
@@ -375,7 +374,9 @@ impl<'a> Passes<'a> {
     /// Whether a file whose times have not changed may have been written through mapped memory.
     fn may_hide_writes(&self, path: &Path, found: &Metadata) -> bool {
         // MariaDB can write its log for days without changing its times.
-        let is_recent = || changed(found) >= Some(self.volume.written_since) || path.ends_with("ib_logfile0");
+        let is_recent = || {
+            changed(found) >= Some(self.volume.started - MODIFICATION_LAG) || path.ends_with("ib_logfile0")
+        };
         self.volume.watch.changed.contains_key(path)
             || (self.kind.is_database()
                 && (self.is_written || self.overwrites.load(Ordering::Relaxed) > 0)

@@ -1,6 +1,6 @@
 //! Remembers what the survey saw of each entry, so that a pass finds the changes without comparing any clocks.
 
-use crate::backup::changes::{changed, created, modified};
+use crate::backup::changes::changed;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -10,7 +10,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// The files by which [`super::parts`] recognizes a directory.
-const MARKERS: [&str; 4] = ["pg_control", "ibdata1", "WiredTiger", "HEAD"];
+const MARKERS: [&str; 4] = ["/global/pg_control", "/ibdata1", "/WiredTiger", "/HEAD"];
 
 /// The size and the times of an entry.
 type State = [i64; 5];
@@ -55,7 +55,6 @@ impl Stamp {
 pub(crate) struct Surveyed {
     /// For the digest of each path, the end of the entry's inode number and, if its stamp was firm, a digest of its state.
     places: HashMap<u64, (u32, Option<NonZeroU32>)>,
-    identities: Vec<u64>,
     pub(super) markers: Vec<PathBuf>,
 }
 
@@ -67,21 +66,15 @@ fn short_state(found: &Metadata) -> NonZeroU32 {
     NonZeroU32::MIN | digest(state(found)) as u32
 }
 
-/// A file system reuses inode numbers, and a move keeps both of these times.
-fn identity(found: &Metadata) -> u64 {
-    digest((found.ino(), created(found).or_else(|| modified(found))))
-}
-
 impl Surveyed {
     pub(crate) fn add(&mut self, path: &Path, found: &Metadata) {
         let state = Stamp::of(found).is_firm.then(|| short_state(found));
         self.places
             .insert(digest(path.as_os_str()), (found.ino() as u32, state));
-        self.identities.push(identity(found));
         if found.is_file()
-            && path
-                .file_name()
-                .is_some_and(|name| MARKERS.iter().any(|marker| name == *marker))
+            && MARKERS
+                .iter()
+                .any(|marker| path.as_os_str().as_encoded_bytes().ends_with(marker.as_bytes()))
         {
             self.markers.push(path.to_owned());
         }
@@ -89,13 +82,7 @@ impl Surveyed {
 
     pub(crate) fn merge(&mut self, other: Self) {
         self.places.extend(other.places);
-        self.identities.extend(other.identities);
         self.markers.extend(other.markers);
-    }
-
-    /// Must precede [`Self::existed`].
-    pub(crate) fn finish(&mut self) {
-        self.identities.sort_unstable();
     }
 
     /// Whether the entry is as it was. Only a local file system is certain to keep its inode numbers.
@@ -109,10 +96,5 @@ impl Surveyed {
     pub(super) fn was_at(&self, path: &Path, inode: u64) -> bool {
         let place = self.places.get(&digest(path.as_os_str()));
         place.is_some_and(|(earlier, _)| *earlier == inode as u32)
-    }
-
-    /// Whether the entry was anywhere in the volume.
-    pub(super) fn existed(&self, found: &Metadata) -> bool {
-        self.identities.binary_search(&identity(found)).is_ok()
     }
 }

@@ -73,10 +73,7 @@ impl Tree<'_> {
             Some(Slot::Absent) => Ok(None),
             Some(Slot::Directory(patch)) => {
                 let opened = handle.and_then(|handle| volume::open_directory(handle, name).ok());
-                let earlier = earlier.and_then(|outcome| match outcome {
-                    Outcome::Directory(stored) => Some(*stored),
-                    Outcome::File(..) | Outcome::Special(_) | Outcome::Skipped(_) => None,
-                });
+                let earlier = earlier.and_then(Outcome::into_directory);
                 let stored = self.amend(
                     opened.as_ref(),
                     &directory.child(directory.path.join(name)),

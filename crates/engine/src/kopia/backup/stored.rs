@@ -5,6 +5,8 @@ use crate::EngineError;
 use crate::kopia::entry::{self, Entry, Status, Unreadable};
 use crate::kopia::metadata::{self, Record, Records, names};
 use holdfast_kopia_format::ObjectId;
+use rayon::iter::Either;
+use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -28,7 +30,7 @@ pub(super) struct Stored {
     pub(super) entry: Entry,
     pub(super) own: (Status, Record),
     /// The other [`Outcome`]s by name, which are a third as large while they are encoded.
-    files: Vec<u8>,
+    files: Box<[u8]>,
     directories: Vec<(OsString, Self)>,
     /// Whether the directory or any of its entries needs a [`Record`].
     has_records: bool,
@@ -38,31 +40,33 @@ impl Stored {
     pub(super) fn write(
         objects: &Objects<'_>,
         own: (Status, Record),
-        outcomes: BTreeMap<OsString, Outcome>,
+        mut outcomes: Vec<(OsString, Outcome)>,
     ) -> Result<Self, EngineError> {
-        let (mut entries, mut skipped, mut files, mut directories) = (vec![], vec![], vec![], vec![]);
-        let mut has_records = own.1.is_needed(OsStr::new(""));
-        for (name, outcome) in outcomes {
-            has_records |= outcome.record().is_some_and(|record| record.is_needed(&name));
-            match &outcome {
-                Outcome::File(status, object, _) => {
-                    entries.push((name.clone(), Some(Entry::new(status, *object))))
-                }
-                Outcome::Special(_) => entries.push((name.clone(), None)),
-                Outcome::Skipped(unreadable) => skipped.push(unreadable.clone()),
-                Outcome::Directory(stored) => entries.push((name.clone(), Some(stored.entry.clone()))),
-            }
-            match outcome {
-                Outcome::Directory(stored) => directories.push((name, *stored)),
-                Outcome::File(..) | Outcome::Special(_) | Outcome::Skipped(_) => files.push((name, outcome)),
-            }
-        }
-
-        let (listing, summary) = entry::encode_listing(names::assign(entries), skipped, &own.0);
-        let mut entry = Entry::new(&own.0, objects.write(LISTING, &listing)?);
-        entry.summ = Some(summary);
-        let mut files = postcard::to_allocvec(&files).expect("only a directory cannot be encoded");
-        files.shrink_to_fit();
+        outcomes.par_sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        // A listing can have a name twice if its entry is being replaced.
+        outcomes.dedup_by(|a, b| a.0 == b.0);
+        let (written, (files, has_records)) = rayon::join(
+            || write_listing(objects, &own.0, &outcomes),
+            || {
+                let is_needed = |(name, outcome): &(OsString, Outcome)| {
+                    outcome.record().is_some_and(|record| record.is_needed(name))
+                };
+                let files: Vec<_> = outcomes
+                    .iter()
+                    .filter(|(_, outcome)| !matches!(outcome, Outcome::Directory(_)))
+                    .collect();
+                let files = postcard::to_allocvec(&files).expect("only a directory cannot be encoded");
+                (
+                    files.into_boxed_slice(),
+                    own.1.is_needed(OsStr::new("")) || outcomes.iter().any(is_needed),
+                )
+            },
+        );
+        let directories = outcomes
+            .into_iter()
+            .filter_map(|(name, outcome)| Some((name, outcome.into_directory()?)));
+        let (entry, mut directories) = (written?, directories.collect::<Vec<_>>());
+        directories.shrink_to_fit();
         Ok(Self {
             entry,
             own,
@@ -120,7 +124,36 @@ impl Stored {
     }
 }
 
+fn write_listing(
+    objects: &Objects<'_>,
+    own: &Status,
+    outcomes: &[(OsString, Outcome)],
+) -> Result<Entry, EngineError> {
+    let (entries, skipped): (Vec<_>, Vec<_>) =
+        outcomes
+            .par_iter()
+            .partition_map(|(name, outcome)| match outcome {
+                Outcome::File(status, object, _) => {
+                    Either::Left((name.clone(), Some(Entry::new(status, *object))))
+                }
+                Outcome::Directory(stored) => Either::Left((name.clone(), Some(stored.entry.clone()))),
+                Outcome::Special(_) => Either::Left((name.clone(), None)),
+                Outcome::Skipped(unreadable) => Either::Right(unreadable.clone()),
+            });
+    let (listing, summary) = entry::encode_listing(names::assign(entries), skipped, own);
+    let mut entry = Entry::new(own, objects.write(LISTING, &listing)?);
+    entry.summ = Some(summary);
+    Ok(entry)
+}
+
 impl Outcome {
+    pub(super) fn into_directory(self) -> Option<Stored> {
+        match self {
+            Self::Directory(stored) => Some(*stored),
+            Self::File(..) | Self::Special(_) | Self::Skipped(_) => None,
+        }
+    }
+
     fn record(&self) -> Option<&Record> {
         match self {
             Self::File(_, _, record) | Self::Special(record) => Some(record),
