@@ -10,7 +10,7 @@ use crate::backup::exclusions::{Directory, IGNORE_FILE, is_cache};
 use crate::backup::live::raise_descriptor_limit;
 use crate::backup::stale::Risk;
 use crate::backup::survey::Survey;
-use crate::files::MAX_PATH_BYTES;
+use crate::files::{ExtendedAttribute, MAX_PATH_BYTES};
 use crate::is_in_system_directory;
 use crate::kopia::entry::Status;
 use crate::kopia::metadata::Record;
@@ -33,6 +33,9 @@ use std::path::{Path, PathBuf};
 const BATCH_ENTRIES: usize = 1_024;
 /// Two changes within this time can give a directory the same ctime.
 const CTIME_RESOLUTION: SignedDuration = SignedDuration::from_secs(2);
+
+/// A device, an inode and a ctime.
+type FileVersion = (u64, u64, Option<Timestamp>);
 
 /// An entry of a directory.
 #[derive(Serialize, Deserialize)]
@@ -71,6 +74,8 @@ pub(super) struct Volume<'a> {
     pub(super) device: u64,
     policy: &'a Policy,
     listings: Mutex<HashMap<PathBuf, Listing>>,
+    /// The attributes of the files whose next hard link is yet to be listed.
+    linked: Mutex<HashMap<FileVersion, Vec<ExtendedAttribute>>>,
 }
 
 impl<'a> Volume<'a> {
@@ -85,6 +90,7 @@ impl<'a> Volume<'a> {
             root: Directory::root(&std::path::absolute(path)?, &policy.ignore),
             policy,
             listings: Mutex::default(),
+            linked: Mutex::default(),
         })
     }
 
@@ -224,12 +230,6 @@ impl<'a> Volume<'a> {
             omit(Reason::Rule);
             return None;
         }
-        // The attributes come first. If the entry is replaced in between, it differs from its parent's, and is read again.
-        let attributes = if is_directory {
-            Vec::new()
-        } else {
-            attributes::read_own(opened)
-        };
         let found = match stat() {
             // A restore could not create it.
             Ok(_) if path.as_os_str().len() > MAX_PATH_BYTES => Err(Errno::NAMETOOLONG.raw_os_error()),
@@ -252,7 +252,27 @@ impl<'a> Volume<'a> {
         Some(Listed {
             name,
             is_directory,
-            found: found.map(|found| (Status::of(&found), Record::new(&found, self.device, attributes))),
+            found: found.map(|found| {
+                let record = Record::new(&found, self.device, self.attributes(opened, &found));
+                (Status::of(&found), record)
+            }),
+        })
+    }
+
+    /// Reading them takes a call for each, so a hard link gets those of its twin. A pass finds an entry that was replaced since it
+    /// was `found`.
+    fn attributes(&self, opened: &Path, found: &Metadata) -> Vec<ExtendedAttribute> {
+        if found.is_dir() {
+            return Vec::new();
+        } else if found.nlink() < 2 {
+            return attributes::read_own(opened);
+        }
+        let version = (found.dev(), found.ino(), changed(found));
+        let known = self.linked.lock().remove(&version);
+        known.unwrap_or_else(|| {
+            let read = attributes::read_own(opened);
+            self.linked.lock().insert(version, read.clone());
+            read
         })
     }
 }
