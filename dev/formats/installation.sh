@@ -266,6 +266,19 @@ orders() {
   problem orders DatabaseChanged
 }
 
+# A doubtful database that is accepted by name, which the second backup records.
+cache() {
+  policy cache $'retention: {keepLatest: 2}\n  files: {ignoreRules: ["*-wal"]}'
+  local data
+  data=$(directory cache)
+  printf 'SQLite format 3\0' >"$data/cache.db"
+  truncate --size=4K "$data"/cache.db{,-wal}
+  backup cache 1
+  problem cache DatabaseChanged
+  holdfast accept pvc/cache --inconsistent
+  backup cache 2
+}
+
 # A block volume, read from a VolumeSnapshot.
 disk() {
   csi_pvc disk Block
@@ -434,6 +447,7 @@ backups() {
   notes
   share
   orders
+  cache
   disk
   [ "$engine" = restic ] || shop
   logs
