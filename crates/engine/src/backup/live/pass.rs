@@ -332,7 +332,7 @@ impl<'a> Passes<'a> {
             return false;
         }
 
-        let role = self.kind.role(path, &self.volume.watch);
+        let role = self.role(path, &found);
         self.overwrites
             .fetch_add((role != Role::Plain).into(), Ordering::Relaxed);
         let (is_new, is_in_place) = (slot.is_none(), self.volume.surveyed.was_at(path, found.ino()));
@@ -371,6 +371,14 @@ impl<'a> Passes<'a> {
         true
     }
 
+    fn role(&self, path: &Path, found: &Metadata) -> Role {
+        if found.is_file() {
+            self.kind.role(path, &self.volume.watch)
+        } else {
+            Role::Plain
+        }
+    }
+
     /// Whether a file whose times have not changed may have been written through mapped memory.
     fn may_hide_writes(&self, path: &Path, found: &Metadata) -> bool {
         // MariaDB can write its log for days without changing its times.
@@ -381,7 +389,7 @@ impl<'a> Passes<'a> {
             || (self.kind.is_database()
                 && (self.is_written || self.overwrites.load(Ordering::Relaxed) > 0)
                 && is_recent()
-                && self.kind.role(path, &self.volume.watch) != Role::Plain)
+                && self.role(path, found) != Role::Plain)
     }
 }
 

@@ -117,7 +117,11 @@ impl Patch {
 
     /// Calls `visit` for each file in the directory at `path` and below it, except the final ones.
     pub(super) fn each_file(&mut self, path: &Path, visit: &mut dyn FnMut(&Path, &mut Capture)) {
-        for (name, slot) in self.slots.iter_mut().filter(|(_, slot)| !slot.is_final()) {
+        for (name, slot) in self
+            .slots
+            .iter_mut()
+            .filter(|(_, slot)| !self.is_final && !slot.is_final())
+        {
             match slot {
                 Slot::File(capture) => visit(&path.join(name), capture),
                 Slot::Directory(patch) => patch.each_file(&path.join(name), visit),

@@ -15,6 +15,7 @@ use std::time::Duration;
 on_both_engines! {
     |engine| &Bucket::new(engine);
     database_that_comes_to_rest_gets_a_good_backup, "needs kopia";
+    server_in_the_root_with_a_link_to_its_socket_gets_a_good_backup: "slow", "slow, needs kopia";
     write_to_mapped_memory_is_in_this_backup_and_the_next: "slow", "slow, needs kopia";
     database_that_never_rests_is_doubtful_and_holds_up_nothing_else: "slow, needs sqlite", "slow, needs kopia, sqlite";
     large_database_is_doubtful_and_is_not_read_again: "slow", "slow, needs kopia";
@@ -59,6 +60,18 @@ fn database_that_comes_to_rest_gets_a_good_backup(bucket: &Bucket) {
         backup.first_of_source && backup.bytes_new > Some(100_000),
         "{backup:?}"
     );
+}
+
+/// MySQL's image makes that link at each start.
+fn server_in_the_root_with_a_link_to_its_socket_gets_a_good_backup(bucket: &Bucket) {
+    let [read, _] = read_first(bucket);
+    let (root, table) = (bucket.fixture.path("source"), table(&read, 4 * PAGE));
+    for name in ["ibdata1", "ib_logfile0"] {
+        fs::write(root.join(name), random_bytes(4 * PAGE as usize)).unwrap();
+    }
+    std::os::unix::fs::symlink("/run/mysqld/mysqld.sock", root.join("mysql.sock")).unwrap();
+
+    assert_has_volume(bucket, &back_up(bucket, || write_page(&table, 1)));
 }
 
 fn write_to_mapped_memory_is_in_this_backup_and_the_next(bucket: &Bucket) {
