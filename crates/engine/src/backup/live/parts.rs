@@ -3,6 +3,7 @@
 use super::capture::Role;
 use crate::backup::databases::{WAL_HEADER_BYTES, Watch, is_log_or_manifest};
 use crate::database_logs::{database_name, is_wal};
+use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 
@@ -39,7 +40,7 @@ pub(super) fn marked(marker: &Path) -> Option<(&Path, Kind)> {
     }
 }
 
-/// The parts of the volume at `root`, sorted by path. None is inside another.
+/// The parts of the volume at `root`, sorted by path.
 pub(super) fn recognize(root: &Path, markers: &[PathBuf], watch: &Watch<'_>) -> Vec<(PathBuf, Kind)> {
     let manifests = watch
         .manifests()
@@ -52,11 +53,19 @@ pub(super) fn recognize(root: &Path, markers: &[PathBuf], watch: &Watch<'_>) -> 
 
     let mut parts: Vec<_> = all.filter(|(path, _)| path.starts_with(root)).collect();
     parts.sort_unstable();
-    parts.dedup_by(|inner, outer| inner.0.starts_with(outer.0));
+    // Any directory of a server or a Git repository can be its own. The others can share theirs with an application.
+    parts.dedup_by(|inner, outer| {
+        inner.0 == outer.0 || (inner.0.starts_with(outer.0) && matches!(outer.1, Kind::Server | Kind::Git))
+    });
     parts
         .into_iter()
         .map(|(path, kind)| (path.to_owned(), kind))
         .collect()
+}
+
+/// Whether a directory in PostgreSQL's data directory is its own.
+pub(super) fn is_of_postgres(name: &OsStr) -> bool {
+    name == "base" || name == "global" || name.as_encoded_bytes().starts_with(b"pg_")
 }
 
 fn names(path: &Path) -> (&str, &str) {

@@ -97,6 +97,16 @@ impl Patch {
         )
     }
 
+    /// Whether passes leave the entry at the relative `path` alone.
+    pub(super) fn is_final_at(&self, path: &Path) -> bool {
+        let mut names = path.iter();
+        self.is_final
+            || match names.next().and_then(|name| self.slots.get(name)) {
+                Some(Slot::Directory(patch)) => patch.is_final_at(names.as_path()),
+                slot => slot.is_some_and(Slot::is_final),
+            }
+    }
+
     /// The patch without the directories in which nothing has changed. `None` if those are all.
     pub(super) fn changes(&self) -> Option<Self> {
         let slots = self.slots.iter().filter_map(|(name, slot)| {

@@ -44,12 +44,17 @@ struct Part<'a> {
 }
 
 impl<'a> Part<'a> {
-    fn new(volume: &'a Volume<'a>, path: PathBuf, kind: Kind, replayed: Option<Patch>) -> Self {
+    fn new(
+        volume: &'a Volume<'a>,
+        path: PathBuf,
+        kind: Kind,
+        is_written: bool,
+        replayed: Option<Patch>,
+    ) -> Self {
         let mut passes = Passes::new(volume, kind);
         // The locks keep such a database unchanged for as long as the engine needs.
         passes.is_unlimited = kind == Kind::Sqlite && volume.is_local && has_connection(&path);
 
-        let is_written = volume.watch.largest_change(&path).is_some();
         passes.is_written = is_written;
         // Appending to its log leaves the engine's copy of an SQLite database sound.
         let is_as_read = || {
@@ -154,23 +159,45 @@ impl<'a> Part<'a> {
         }
 
         let cause = verdict.err().filter(|_| !self.is_sound_as_read());
-        let target = root.at(self.volume.relative(self.directory()));
-        if kind == Kind::Sqlite {
-            self.patch
-                .each_file(Path::new(""), &mut |_, capture| capture.is_final = true);
-            for suffix in ["", JOURNAL_SUFFIX, WAL_SUFFIX, SHM_SUFFIX] {
-                let name = with_suffix(&self.path, suffix)
-                    .file_name()
-                    .unwrap_or_default()
-                    .to_owned();
-                let slot = self.patch.slots.remove(&name).unwrap_or(Slot::Earlier);
-                target.slots.insert(name, slot);
+        let (relative, patch) = (self.volume.relative(&self.path), std::mem::take(&mut self.patch));
+        if kind == Kind::Postgres && patch.stamp.is_none() {
+            // No pass has vouched for an application's files in the data directory, so they belong to the rest.
+            let target = root.at(relative);
+            *target = patch;
+            let names = self
+                .volume
+                .open(&self.path)
+                .and_then(|data| data.names())
+                .unwrap_or_default();
+            for name in names.iter().filter(|name| parts::is_of_postgres(name)) {
+                if self
+                    .path
+                    .join(name)
+                    .symlink_metadata()
+                    .is_ok_and(|found| found.is_dir())
+                {
+                    target.at(name.as_ref()).is_final = true;
+                }
             }
         } else {
-            *target = self.patch;
-            target.is_final = true;
+            freeze(root, relative, kind, patch);
         }
         cause.map(|cause| (self.path, if kind == Kind::Git { DoubtCause::Git } else { cause }))
+    }
+}
+
+/// Puts the `patch` of the part at the relative `path` into that of an `outer` directory, whose passes then leave it alone.
+fn freeze(outer: &mut Patch, path: &Path, kind: Kind, mut patch: Patch) {
+    if kind != Kind::Sqlite {
+        patch.is_final = true;
+        *outer.at(path) = patch;
+        return;
+    }
+    patch.each_file(Path::new(""), &mut |_, capture| capture.is_final = true);
+    for suffix in ["", JOURNAL_SUFFIX, WAL_SUFFIX, SHM_SUFFIX] {
+        let (directory, name) = outer.parent_of(&with_suffix(path, suffix));
+        let slot = patch.slots.remove(&name).unwrap_or(Slot::Earlier);
+        directory.slots.insert(name, slot);
     }
 }
 
@@ -202,17 +229,27 @@ pub(super) fn all(
     amend: Amend<'_>,
 ) -> Result<Vec<(PathBuf, DoubtCause)>, EngineError> {
     let recognized = parts::recognize(volume.root, &volume.surveyed.markers, &volume.watch);
-    let mut unrecognized: BTreeSet<_> = volume
-        .watch
-        .changed
-        .keys()
-        .map(|path| path.to_path_buf())
-        .collect();
     let roots: BTreeSet<_> = recognized.iter().map(|(path, _)| path.as_path()).collect();
-    unrecognized.retain(|path| !path.ancestors().any(|path| roots.contains(path)));
+    let changed = || volume.watch.changed.keys();
+    let written: BTreeSet<_> = changed()
+        .filter_map(|file| file.ancestors().find(|path| roots.contains(path)))
+        .collect();
 
-    let new = |(path, kind): (PathBuf, Kind)| Part::new(volume, path.clone(), kind, replayed.remove(&path));
-    let mut parts: Vec<_> = recognized.into_iter().map(new).collect();
+    let mut parts = Vec::new();
+    for (number, (path, kind)) in recognized.iter().enumerate() {
+        let mut part = Part::new(
+            volume,
+            path.clone(),
+            *kind,
+            written.contains(path.as_path()),
+            replayed.remove(path),
+        );
+        let inner = recognized[number + 1..]
+            .iter()
+            .map_while(|(inner, kind)| Some((inner.strip_prefix(path).ok()?, *kind)));
+        inner.for_each(|(inner, kind)| freeze(&mut part.patch, inner, kind, Patch::default()));
+        parts.push(part);
+    }
     // Rounds keep a part that never stands still from using up the time of the others.
     for round in 1.. {
         let pending = parts
@@ -245,6 +282,8 @@ pub(super) fn all(
         .into_iter()
         .filter_map(|part| part.finish(&mut root))
         .collect();
+    let unrecognized = changed().filter(|path| !root.is_final_at(volume.relative(path)));
+    let unrecognized = unrecognized.map(|path| path.to_path_buf()).collect();
     doubts.extend(rest(volume, root, unrecognized, threads, amend)?);
     doubts.sort_by_cached_key(|(path, _)| Reverse(volume.watch.largest_change(path)));
     Ok(doubts)

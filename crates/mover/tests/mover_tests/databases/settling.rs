@@ -71,7 +71,10 @@ fn server_in_the_root_with_a_link_to_its_socket_gets_a_good_backup(bucket: &Buck
     }
     std::os::unix::fs::symlink("/run/mysqld/mysqld.sock", root.join("mysql.sock")).unwrap();
 
-    assert_has_volume(bucket, &back_up(bucket, || write_page(&table, 1)));
+    let run = back_up(bucket, || write_page(&table, 1));
+    assert_eq!(causes(bucket, &run), [""; 0]);
+    restore(bucket, &taken(&run));
+    bucket.fixture.assert_restored("");
 }
 
 fn write_to_mapped_memory_is_in_this_backup_and_the_next(bucket: &Bucket) {

@@ -17,6 +17,7 @@ under_both_loads!(Postgres: "slow, needs postgres, root", "slow, needs kopia, po
 on_both_engines! {
     |engine| &bucket(engine);
     idle_backup_reuses_no_torn_file_of_a_busy_one: "slow, needs postgres, root", "slow, needs kopia, postgres, root";
+    files_of_an_application_in_the_data_directory_are_followed: "slow, needs postgres, root", "slow, needs kopia, postgres, root";
 }
 
 pub const NOBODY: u32 = 65_534;
@@ -182,6 +183,27 @@ fn idle_backup_reuses_no_torn_file_of_a_busy_one(bucket: &Bucket) {
     workload.good_backups(fixture, "busy", 1);
     workload.database.client.sql("CHECKPOINT");
     assert_good_when_idle(fixture, "after-busy", workload.commits());
+}
+
+fn files_of_an_application_in_the_data_directory_are_followed(bucket: &Bucket) {
+    let fixture = &bucket.fixture;
+    let mut workload = Workload::new(Postgres::create(fixture, Load::Ordinary), Load::Ordinary);
+    add_ballast(fixture, "source/data/base");
+    // Its name puts it ahead of `base` in rustic's walk.
+    fixture.directory("source/data/app", 0o755);
+    let write =
+        |name: &str, byte| fs::write(fixture.path("source/data/app").join(name), [byte; 8192]).unwrap();
+    write("table", 1);
+
+    let backup = paused_backup(bucket, backup_command(bucket, "uid"), || {
+        write("table", 2);
+        write("upload", 3);
+        workload.commit(10)
+    });
+    assert!(backup.is_good(), "{}", backup.log);
+    backup.restore(fixture);
+    fixture.assert_restored("data/app");
+    backup.assert_sound(Postgres::check(fixture));
 }
 
 #[test]
