@@ -22,6 +22,6 @@ rules:
     resources: [resourcequotas, namespaces]
     verbs: [get, list]
   - apiGroups: [strategy.backups.cozystack.io]
-    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, kafkas, mariadbs, mongodbs, rabbitmqs, redis, veleroes]
+    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, kafkas, kubernetes, mariadbs, mongodbs, rabbitmqs, redis, snapshots, veleroes]
     verbs: [get, list]
 {{- end }}

@@ -6,6 +6,9 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata:
   name: holdfast-quota
+  annotations:
+    # Otherwise AKS adds to each namespaceSelector, and it and the operator revert each other's changes forever.
+    admissions.enforcer/disabled: "true"
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 webhooks:

@@ -192,7 +192,7 @@ rules:
     verbs: [get, list, watch]
   # Read the capabilities annotation of strategies.
   - apiGroups: [strategy.backups.cozystack.io]
-    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, kafkas, mariadbs, mongodbs, rabbitmqs, redis, veleroes]
+    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, kafkas, kubernetes, mariadbs, mongodbs, rabbitmqs, redis, snapshots, veleroes]
     verbs: [get, list, watch]
   {{- range .Values.quota.strategies }}
   - {{ dict "apiGroups" (list .apiGroup) "resources" .resources "verbs" (list "get" "list" "watch") | toJson }}

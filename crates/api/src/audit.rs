@@ -18,15 +18,43 @@ const ONE_OCCASION: SignedDuration = SignedDuration::from_mins(5);
 /// The request that deleted a Snapshot. It is only informative: no decision depends on it.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct DeletedBy {
     /// Name of the user. Unset if it is unknown.
     pub user: Option<String>,
+    /// Why the user is unknown.
+    pub why_unknown: Option<WhyUnknown>,
     /// Kind of the object that the user deleted.
     pub kind: DeletedKind,
     /// Name of that object.
     pub name: String,
     /// Time of the deletion.
     pub time: Timestamp,
+}
+
+/// Why the user is unknown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[allow(missing_docs)]
+pub enum WhyUnknown {
+    AuditDisabled,
+    AuditGap,
+    SeveralUsers,
+    #[serde(other)]
+    RequestNotSeen,
+}
+
+impl WhyUnknown {
+    /// Continues a sentence that reports the deletion.
+    fn clause(self) -> &'static str {
+        match self {
+            Self::AuditDisabled => ", while the Helm value deletions.audit was false",
+            Self::AuditGap => ", while Holdfast's audit webhook received no requests",
+            Self::SeveralUsers => ", when several users asked for that within a minute",
+            Self::RequestNotSeen => {
+                ", with a request that Holdfast did not see, such as the garbage collector's"
+            }
+        }
+    }
 }
 
 /// The Snapshot itself, or the object with which it was deleted.
@@ -42,7 +70,7 @@ pub enum DeletedKind {
 
 impl std::fmt::Display for DeletedBy {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.write_str(&sentence(self.user.as_deref(), &[(None, self)], Counts::Shown))
+        formatter.write_str(&sentence(self, &[(None, self)], Counts::Shown))
     }
 }
 
@@ -89,13 +117,16 @@ pub fn summarize<'a>(
 ) -> String {
     let mut by_user = BTreeMap::<_, Vec<_>>::new();
     for deletion @ (_, by) in deletions {
-        by_user.entry(by.user.as_deref()).or_default().push(deletion);
+        by_user
+            .entry((&by.user, by.why_unknown))
+            .or_default()
+            .push(deletion);
     }
     let mut users: Vec<_> = by_user.into_iter().collect();
     users.sort_by_key(|(_, deletions)| Reverse(deletions.len()));
 
     let named = users.iter().take(MAX_USERS);
-    let mut sentences: Vec<_> = named.map(|(user, all)| sentence(*user, all, counts)).collect();
+    let mut sentences: Vec<_> = named.map(|(_, all)| sentence(all[0].1, all, counts)).collect();
     if users.len() > MAX_USERS {
         let others = count(users.len() - MAX_USERS, "other user");
         sentences.push(format!("{others} deleted the rest."));
@@ -103,7 +134,8 @@ pub fn summarize<'a>(
     sentences.join(" ")
 }
 
-fn sentence(user: Option<&str>, deletions: &[(Option<&str>, &DeletedBy)], counts: Counts) -> String {
+/// `any` is one of the `deletions`, which have the same user.
+fn sentence(any: &DeletedBy, deletions: &[(Option<&str>, &DeletedBy)], counts: Counts) -> String {
     let mut objects = BTreeSet::new();
     let mut snapshots = BTreeMap::<_, usize>::new();
     for (namespace, by) in deletions {
@@ -130,9 +162,13 @@ fn sentence(user: Option<&str>, deletions: &[(Option<&str>, &DeletedBy)], counts
         format!("between {} and {}", minute(first), minute(last))
     };
 
-    let user = user.map_or_else(|| "An unknown user".to_owned(), escape);
+    let user = any
+        .user
+        .as_deref()
+        .map_or_else(|| "An unknown user".to_owned(), escape);
+    let why = any.why_unknown.map_or("", WhyUnknown::clause);
     let objects: Vec<_> = objects.into_iter().collect();
-    format!("{user} deleted {} {when}.", some_of(&objects, MAX_OBJECTS))
+    format!("{user} deleted {} {when}{why}.", some_of(&objects, MAX_OBJECTS))
 }
 
 #[cfg(test)]
@@ -143,6 +179,7 @@ mod tests {
     fn by(user: &str, kind: DeletedKind, name: &str, minute: i64) -> DeletedBy {
         DeletedBy {
             user: (!user.is_empty()).then(|| user.to_owned()),
+            why_unknown: None,
             kind,
             name: name.to_owned(),
             time: Timestamp::from_second(minute * 60).unwrap(),

@@ -35,6 +35,8 @@ pub struct Backend {
     pub rclone: Option<UnsupportedValue>,
     /// Not supported yet.
     pub gdrive: Option<UnsupportedValue>,
+    /// Not supported yet.
+    pub kopia_server: Option<UnsupportedValue>,
 }
 
 /// A bucket on an S3 server.
@@ -304,9 +306,10 @@ impl Backend {
             web_dav,
             rclone,
             gdrive,
+            kopia_server,
         } = self;
         // A field that gets its own type no longer compiles here, and moves to the list below.
-        let _: [&Option<UnsupportedValue>; _] = [b2, rclone, gdrive];
+        let _: [&Option<UnsupportedValue>; _] = [b2, rclone, gdrive, kopia_server];
 
         let all = [
             filesystem.as_ref().map(Storage::Filesystem),

@@ -49,14 +49,37 @@ impl<'de, K: DeserializeOwned> Deserialize<'de> for Decoded<K> {
             entries.retain(|entry| ManagedFieldsEntry::deserialize(entry).is_ok());
         }
 
-        Ok(Self(match K::deserialize(&value) {
-            Ok(object) => Ok(object),
-            Err(error) => Err(Undecodable {
-                error: error.to_string().chars().take(MAX_ERROR_CHARS).collect(),
-                metadata: salvage(&value["metadata"]),
-            }),
-        }))
+        Ok(Self(from_value(&value).map_err(|error| Undecodable {
+            error,
+            metadata: salvage(&value["metadata"]),
+        })))
     }
+}
+
+/// Decodes an object.
+///
+/// # Errors
+/// A message of limited length that names the offending field.
+pub fn from_value<K: DeserializeOwned>(object: &Value) -> Result<K, String> {
+    // Tracking the path costs time, so only a failure pays for it.
+    let decoded = K::deserialize(object).or_else(|_| serde_path_to_error::deserialize(object));
+    decoded.map_err(|error| {
+        // serde loses the path inside a flattened struct, such as the spec of a ClusterRepository. The schema does not.
+        let path = error.path().to_string();
+        let violations = path
+            .starts_with("spec")
+            .then(|| crate::manifest::violations(object).ok());
+        let violations = violations
+            .flatten()
+            .into_iter()
+            .flatten()
+            .map(|violation| violation.0);
+        let mut messages: Vec<_> = violations.filter(|text| text.starts_with(&path)).collect();
+        if messages.is_empty() {
+            messages.push(error.to_string());
+        }
+        messages.join("; ").chars().take(MAX_ERROR_CHARS).collect()
+    })
 }
 
 fn salvage(metadata: &Value) -> ObjectMeta {
@@ -198,6 +221,30 @@ mod tests {
             decode(&spec.to_string());
             decode(&json!({ "metadata": metadata, "spec": spec }).to_string());
         }
+    }
+
+    #[test]
+    fn error_names_the_field_even_in_a_flattened_struct() {
+        let lease = decode(r#"{"metadata":{},"spec":{"leaseDurationSeconds":{}}}"#);
+        let error = lease.0.unwrap_err().error;
+        assert!(
+            error.starts_with("spec.leaseDurationSeconds: invalid type"),
+            "{error}"
+        );
+
+        let repository = json!({
+            "apiVersion": crate::names::API_VERSION, "kind": "ClusterRepository", "metadata": { "name": "r" },
+            "spec": {
+                "backend": { "filesystem": { "volume": { "pvc": { "name": "claim" } } } },
+                "encryption": { "passwordSecretRef": { "name": "secret", "namespace": "n" } },
+                "allowedNamespaces": { "list": ["n"] },
+                "moverDefaults": { "cache": { "capacity": { "size": "1Gi" } } },
+            },
+        });
+        assert_eq!(
+            from_value::<crate::ClusterRepository>(&repository).unwrap_err(),
+            "spec.moverDefaults.cache.capacity must be of type string, not object"
+        );
     }
 
     #[test]

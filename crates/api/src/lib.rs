@@ -15,6 +15,7 @@ pub mod audit;
 pub mod backend;
 pub mod backups;
 pub mod bin;
+pub mod cache_size;
 pub mod catalog;
 pub mod conditions;
 pub mod crd;

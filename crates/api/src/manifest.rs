@@ -1,7 +1,7 @@
 //! Validates a manifest without a cluster, reporting what its CRD rejects and the errors of [`crate::validate`].
 
 use crate::validate::{self, SpecSchema, Violation};
-use crate::{crd, names};
+use crate::{crd, names, unsupported};
 use holdfast_core::schedule::{ScheduleError, zone_name};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use serde::Deserialize;
@@ -27,11 +27,10 @@ impl std::fmt::Display for ManifestError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::OtherApiVersion => write!(f, "apiVersion is not {}", names::API_VERSION),
-            Self::NoSuchKind(kind) if kind == "SnapshotReplication" => write!(
-                f,
-                "this release has no kind {kind}: use a RepositoryReplication, or a policy's spec.repositories"
-            ),
-            Self::NoSuchKind(kind) => write!(f, "this release has no kind {kind}"),
+            Self::NoSuchKind(kind) => match unsupported::KINDS.iter().find(|(name, _)| name == kind) {
+                Some((_, instead)) => write!(f, "this release has no kind {kind}: {instead}"),
+                None => write!(f, "this release has no kind {kind}"),
+            },
             Self::Malformed(message) => f.write_str(message),
         }
     }

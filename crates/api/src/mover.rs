@@ -3,6 +3,7 @@
 //! A resource's `spec.mover` overrides the repository's `moverDefaults` field by field; lists and maps are
 //! replaced whole. Only backups and restores can run with elevated privileges, and only if the namespace allows it.
 
+use crate::cache_size::CacheSize;
 use crate::shared::{LabelSelector, UnsupportedValue};
 use k8s_openapi::api::core::v1::{Affinity, PodSecurityContext, SecurityContext, Toleration};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -112,12 +113,10 @@ pub struct MoverCache {
     /// Size of the metadata cache in MiB. Defaults to 512.
     #[schemars(range(min = 1, max = 1_048_576))]
     pub metadata_cache_size_mb: Option<u32>,
-    /// `contentCacheSizeMb` as a size, such as 1Gi.
-    #[schemars(length(max = 32))]
-    pub content_cache_size: Option<String>,
-    /// `metadataCacheSizeMb` as a size, such as 1Gi.
-    #[schemars(length(max = 32))]
-    pub metadata_cache_size: Option<String>,
+    /// `contentCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`.
+    pub content_cache_size: Option<CacheSize>,
+    /// `metadataCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`.
+    pub metadata_cache_size: Option<CacheSize>,
     /// Lifetime of the cache. Defaults to Ephemeral.
     pub mode: Option<CacheMode>,
     /// StorageClass of the cache volume. Defaults to an emptyDir, or to the default class if Persistent.
@@ -129,30 +128,22 @@ impl MoverCache {
     /// The configured size of the content cache in MiB.
     #[must_use]
     pub fn content_mib(&self) -> Option<u32> {
-        self.content_cache_size_mb
-            .or_else(|| mebibytes(self.content_cache_size.as_ref()?))
+        self.content_cache_size_mb.or_else(|| {
+            self.content_cache_size
+                .as_ref()?
+                .mebibytes(self.capacity.as_deref())
+        })
     }
 
     /// The configured size of the metadata cache in MiB.
     #[must_use]
     pub fn metadata_mib(&self) -> Option<u32> {
-        self.metadata_cache_size_mb
-            .or_else(|| mebibytes(self.metadata_cache_size.as_ref()?))
+        self.metadata_cache_size_mb.or_else(|| {
+            self.metadata_cache_size
+                .as_ref()?
+                .mebibytes(self.capacity.as_deref())
+        })
     }
-}
-
-/// Converts a size that the CRDs accept for a cache, rounding up.
-fn mebibytes(size: &str) -> Option<u32> {
-    let units = [
-        ("Mi", 1.0),
-        ("Gi", 1024.0),
-        ("M", 1e6 / 1_048_576.0),
-        ("G", 1e9 / 1_048_576.0),
-    ];
-    units.into_iter().find_map(|(suffix, mebibytes)| {
-        let count: f64 = size.strip_suffix(suffix)?.parse().ok()?;
-        Some((count * mebibytes).ceil() as u32)
-    })
 }
 
 /// Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
@@ -304,15 +295,19 @@ impl MoverDefaults {
     /// Merges these settings over `defaults`, field by field.
     #[must_use]
     pub fn over(&self, defaults: &Self) -> Self {
-        let mut overrides = self.clone();
-        // A cache size overrides the default in either notation.
-        if let Some(cache) = &mut overrides.cache {
-            cache.content_cache_size_mb = cache.content_mib();
-            cache.metadata_cache_size_mb = cache.metadata_mib();
+        let mut defaults = defaults.clone();
+        // A cache size overrides the default in any notation.
+        if let Some((own, default)) = self.cache.as_ref().zip(defaults.cache.as_mut()) {
+            if own.content_cache_size.is_some() {
+                (default.content_cache_size, default.content_cache_size_mb) = (None, None);
+            }
+            if own.metadata_cache_size.is_some() {
+                (default.metadata_cache_size, default.metadata_cache_size_mb) = (None, None);
+            }
         }
 
         let mut merged = serde_json::to_value(defaults).unwrap_or_default();
-        let overrides = serde_json::to_value(overrides).unwrap_or_default();
+        let overrides = serde_json::to_value(self).unwrap_or_default();
         merge(&mut merged, &overrides);
         serde_json::from_value(merged).unwrap_or_default()
     }

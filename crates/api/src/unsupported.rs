@@ -54,12 +54,18 @@ impl Unsupported {
 const REMOVE: &str = "remove the field";
 const RCLONE: &str = "run rclone serve webdav for the remote, and use webDav";
 const B2: &str = "use s3 with the bucket's S3-compatible endpoint";
+const KOPIA_SERVER: &str = "name the storage behind the server, such as s3, with the repository's password";
 const SECRET: &str = "use auth.secretRef, with a Secret that holds the credentials";
 
 const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
 const KOPIA_OPTIONS: &str = "use spec.compression, spec.files, spec.errorHandling and spec.upload";
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
 const EPOCH: &str = "remove the field; kopia's safety margins depend on it";
+
+const READINESS: &str =
+    "Ready does not show whether backups succeed; to gate a change on a backup, wait for a Snapshot";
+const RETRIES: &str =
+    "a restore waits for its repository; limit the attempts of its Job with spec.failurePolicy";
 
 const BYTES_ONLY: &str = "limit bytes per second; kopia has no connection flag for request rates";
 const DEFAULTS_ONLY: &str = "set it in the repository's spec.moverDefaults";
@@ -73,6 +79,37 @@ macro_rules! fields {
             $($(Unsupported { parent: concat!($at, ".resources"), field: "claims", instead: REMOVE, shape: Shape::Objects },)+)?
         ]
     };
+}
+
+/// The kinds that Holdfast lacks, each with its remedy.
+pub const KINDS: &[(&str, &str)] = &[(
+    "SnapshotReplication",
+    "use a RepositoryReplication, or a policy's spec.repositories",
+)];
+
+/// The unsupported fields of `kind` without which an object still works. The Rust types lack them, so the operator ignores
+/// them. The CRDs keep a stored value, so that `doctor` can warn about it, and reject a new one.
+#[must_use]
+pub fn ignored(kind: &str) -> &'static [Unsupported] {
+    match kind {
+        "Repository" | "ClusterRepository" => fields! {
+            "spec.concurrency" { maxConcurrentVerifyJobs: Integer => "rename it to maxConcurrentVerifications", }
+        },
+        "SnapshotPolicy" => fields! {
+            "spec" {
+                trigger: Object => "it starts no backup; create a Snapshot and wait for it, or run kubectl holdfast backup",
+                readiness: Object => READINESS,
+            }
+        },
+        "SnapshotSchedule" => fields! { "spec" { readiness: Object => READINESS, } },
+        "Maintenance" => {
+            fields! { "spec" { readiness: Object => "remove the field, and use the chart's alerts", } }
+        }
+        "Restore" => {
+            fields! { "spec.policy" { onRepositoryUnavailable: String => RETRIES, repositoryRetry: Object => RETRIES, } }
+        }
+        _ => &[],
+    }
 }
 
 /// Unsupported fields of Repository and ClusterRepository.
@@ -113,6 +150,7 @@ pub const REPOSITORY: &[Unsupported] = fields! {
         b2: Object => B2,
         rclone: Object => RCLONE,
         gdrive: Object => RCLONE,
+        kopiaServer: Object => KOPIA_SERVER,
     }
     "spec.backend.azure.auth" {
         workloadIdentity: Object => SECRET,
@@ -229,6 +267,7 @@ pub const REPLICATION: &[Unsupported] = fields! {
         b2: Object => B2,
         rclone: Object => RCLONE,
         gdrive: Object => RCLONE,
+        kopiaServer: Object => KOPIA_SERVER,
     }
 };
 

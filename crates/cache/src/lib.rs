@@ -175,6 +175,12 @@ impl Cache {
         self.read().repositories.get(key).cloned()
     }
 
+    /// Whether a repository object that [`Self::repository`] lacks exists, but cannot be decoded.
+    #[must_use]
+    pub fn is_undecodable(&self, key: &RepositoryKey) -> bool {
+        self.read().undecodable_repositories.contains(key)
+    }
+
     /// The repository objects that match a predicate, sorted by key.
     #[must_use]
     pub fn repositories_matching(

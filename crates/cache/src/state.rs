@@ -271,6 +271,8 @@ pub struct State {
     first_seen: HashMap<String, Timestamp>,
     /// These count toward mass-deletion thresholds, but are never reconciled.
     pub(super) undecodable_deletions: HashMap<ObjectKey, Pending>,
+    /// Repository objects of which a version could not be decoded. Only matters for those that `repositories` lacks.
+    pub(super) undecodable_repositories: HashSet<RepositoryKey>,
 }
 
 /// Adds a value to an index.
@@ -365,6 +367,12 @@ impl State {
         );
         self.mark_as_listed(&Self::key_of(kind, key.clone()));
 
+        if let AnyKey::Repository(key) = Self::key_of(kind, key.clone())
+            && self.undecodable_repositories.insert(key.clone())
+            && !self.repositories.contains_key(&key)
+        {
+            self.repository_changed(&key, None, dirty);
+        }
         if kind == Kind::DeletedSnapshot {
             self.remove(&AnyKey::DeletedSnapshot(key.clone()), dirty);
         }
@@ -430,7 +438,8 @@ impl State {
     fn cached_keys(&self, kind: Kind) -> HashSet<AnyKey> {
         match kind {
             Kind::Repository | Kind::ClusterRepository => {
-                let keys = self.repositories.keys().cloned().map(AnyKey::Repository);
+                let keys = self.repositories.keys().chain(&self.undecodable_repositories);
+                let keys = keys.cloned().map(AnyKey::Repository);
                 keys.filter(|key| key.kind() == kind).collect()
             }
             Kind::Policy => self.policies.keys().cloned().map(AnyKey::Policy).collect(),
@@ -518,9 +527,12 @@ impl State {
     fn remove(&mut self, key: &AnyKey, dirty: &mut BTreeSet<Dirty>) {
         match key {
             AnyKey::Repository(key) => {
+                let was_undecodable = self.undecodable_repositories.remove(key);
                 if let Some(old) = self.repositories.remove(key) {
                     self.unlink_repository(&old);
                     self.repository_changed(key, Some(&old), dirty);
+                } else if was_undecodable {
+                    self.repository_changed(key, None, dirty);
                 }
             }
             AnyKey::Policy(key) => {

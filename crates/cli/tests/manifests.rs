@@ -419,6 +419,14 @@ async fn stored_object_with_a_refused_value_stays_editable() {
             json!({ "backend": { "s3": s3 }, "encryption": { "passwordSecretRef": { "name": "s" } } }),
             json!({ "backend": { "s3": { "region": "eu" } } }),
         ),
+        (
+            "Maintenance",
+            json!({
+                "repository": { "name": "r" }, "readiness": { "mode": "RunOutcome" },
+                "mover": { "cache": { "contentCacheSize": { "percent": 60 } } },
+            }),
+            json!({ "mover": { "cache": { "metadataCacheSize": "1Gi" } } }),
+        ),
     ];
 
     for (kind, spec, edit) in objects {
@@ -447,6 +455,17 @@ async fn stored_object_with_a_refused_value_stays_editable() {
                     .send("PATCH", &url, "application/merge-patch+json", &patch)
                     .await,
                 None
+            );
+        }
+        if kind == "Maintenance" {
+            let patch = json!({ "spec": { "readiness": { "mode": "Reconciled" } } });
+            let refusal = server
+                .send("PATCH", &url, "application/merge-patch+json", &patch)
+                .await;
+            assert!(
+                refusal
+                    .expect("a new value is refused")
+                    .contains("spec.readiness is not supported")
             );
         }
         assert_eq!(

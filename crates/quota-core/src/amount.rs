@@ -199,6 +199,13 @@ pub fn bytes(amount: i64) -> String {
     format!("{value}{}", SUFFIXES[suffix])
 }
 
+/// Formats a limit of at least `amount` bytes, as a whole number of a unit that exceeds it by less than a tenth.
+#[must_use]
+pub fn sufficient_bytes(amount: i64) -> String {
+    let unit = 1024_i64.pow((amount / 10).max(1).ilog(1024));
+    bytes(amount.saturating_add(unit - 1) / unit * unit)
+}
+
 /// Formats bytes for a message, as a quantity that is rounded to one decimal: `10Mi`, `12.5Gi`, `700`.
 #[must_use]
 pub fn rounded_bytes(amount: i64) -> String {

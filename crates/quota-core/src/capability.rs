@@ -13,6 +13,8 @@ use std::fmt;
 pub const FOUNDATIONDB: &str = "FoundationDB";
 /// The strategy kind of the MariaDB driver.
 pub const MARIADB: &str = "MariaDB";
+/// The strategy kind of the driver that takes local snapshots of a VM.
+const SNAPSHOT: &str = "Snapshot";
 /// The strategy kind of the Velero driver.
 pub const VELERO: &str = "Velero";
 
@@ -83,20 +85,22 @@ const fn driver(
     }
 }
 
-/// The known drivers, from Cozystack's `internal/backupcontroller`. MongoDB deletes data only with `useSystemBucket`.
+/// The known drivers, from Cozystack's `internal/backupcontroller`. Altinity and MongoDB delete data only with
+/// `useSystemBucket`. The Kubernetes driver also runs a Job, whose dump is charged through its directory.
 #[rustfmt::skip]
 pub const KNOWN_DRIVERS: &[KnownDriver] = &[
     driver("Altinity", KEEPS, None, JOBS),
-    driver("Bucket", DELETES, None, JOBS),
     driver("CNPG", PRUNES, None, resource("postgresql.cnpg.io", "v1", "backups")),
     driver("Etcd", KEEPS, Some(20), resource("etcd-operator.cozystack.io", "v1alpha2", "etcdsnapshots")),
     driver(FOUNDATIONDB, KEEPS, Some(45), resource("apps.foundationdb.org", "v1beta2", "foundationdbbackups")),
     driver("Job", KEEPS, None, JOBS),
     driver("Kafka", DELETES, None, JOBS),
-    driver(MARIADB, PRUNES, Some(30), resource("k8s.mariadb.com", "v1alpha1", "backups")),
+    driver("Kubernetes", DELETES, None, VELERO_BACKUPS),
+    driver(MARIADB, Capabilities { deletes_data: true, ..PRUNES }, Some(30), resource("k8s.mariadb.com", "v1alpha1", "backups")),
     driver("MongoDB", KEEPS, None, resource("psmdb.percona.com", "v1", "perconaservermongodbbackups")),
     driver("Rabbitmq", DELETES, None, JOBS),
     driver("Redis", DELETES, None, JOBS),
+    driver(SNAPSHOT, DELETES, None, resource("snapshot.storage.k8s.io", "v1", "volumesnapshots")),
     driver(VELERO, DELETES, None, VELERO_BACKUPS),
 ];
 
@@ -106,6 +110,13 @@ pub fn known(strategy: &StrategyKind) -> Option<&'static KnownDriver> {
     KNOWN_DRIVERS
         .iter()
         .find(|row| row.kind == strategy.kind && strategy.group == STRATEGY_GROUP)
+}
+
+/// Whether the driver's data is an object that its BackupJob and then its Backup owns, and that is deleted with them.
+/// A missing URI does not show this: Altinity and Job have none either, and write to buckets.
+#[must_use]
+pub fn is_local(strategy: &StrategyKind) -> bool {
+    known(strategy).is_some_and(|driver| driver.kind == SNAPSHOT)
 }
 
 /// Why a capabilities annotation is invalid.

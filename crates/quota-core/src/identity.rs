@@ -29,6 +29,14 @@ pub struct Location {
     pub key: String,
 }
 
+impl Location {
+    /// Whether this names a Velero backup. Several drivers store their data through Velero.
+    #[must_use]
+    pub fn is_velero(&self) -> bool {
+        self.base_uri.starts_with("velero://")
+    }
+}
+
 /// How an artifact is identified.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ArtifactId {

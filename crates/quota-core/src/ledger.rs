@@ -415,9 +415,15 @@ impl Ledger {
         strategy: &StrategyKind,
         location: &Location,
     ) -> impl Iterator<Item = &'a Record> {
-        self.by_location.candidates(location).filter(move |record| {
-            record.subject.strategy() == Some(strategy) && record.location() == Some(location)
-        })
+        self.all_at(location)
+            .filter(move |record| record.subject.strategy() == Some(strategy))
+    }
+
+    /// The records at a location, whatever their strategy.
+    pub fn all_at<'a>(&'a self, location: &Location) -> impl Iterator<Item = &'a Record> {
+        self.by_location
+            .candidates(location)
+            .filter(move |record| record.location() == Some(location))
     }
 
     /// Records in a state that can time out.
@@ -494,10 +500,7 @@ impl Namespace {
             .or_default();
 
         // A listing measures only the metadata of a Velero backup, which says nothing about the next one's size.
-        let is_partial = record.size.source == SizeSource::Measured
-            && record
-                .location()
-                .is_some_and(|at| at.base_uri.starts_with("velero://"));
+        let is_partial = record.size.source == SizeSource::Measured && record.is_in_velero();
         if !is_partial && let Some(bytes) = record.expected_bytes() {
             update.apply_to_set(&mut self.sizes, (bytes, entry.clone()));
             update.apply_to_set(

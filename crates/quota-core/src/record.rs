@@ -92,7 +92,7 @@ string_enum! {
         Superseded => "Superseded",
         /// Attributed or Retained: a listing found previously released data.
         Reappeared => "Reappeared",
-        /// Released: the driver confirmed the deletion.
+        /// Released: the driver confirmed the deletion, or the data was a local snapshot that its Backup owned.
         PurgeConfirmed => "PurgeConfirmed",
         /// Released: a delete Job or a scan confirmed that a snapshot is absent.
         SnapshotDeleted => "SnapshotDeleted",
@@ -170,7 +170,7 @@ impl Reason {
                 "a bucket listing found data that was considered deleted, so it counts against the quota \
                  again"
             }
-            Self::PurgeConfirmed => "the backup driver confirmed that the data is deleted",
+            Self::PurgeConfirmed => "the backup driver has deleted the data",
             Self::SnapshotDeleted => "the backup is no longer in its repository",
             Self::NoLongerListed => {
                 "the data was missing from two consecutive bucket listings and no longer counts against \
@@ -498,6 +498,12 @@ impl Record {
     #[must_use]
     pub fn location(&self) -> Option<&Location> {
         self.subject.identity()?.location()
+    }
+
+    /// Whether Velero stores the data.
+    #[must_use]
+    pub fn is_in_velero(&self) -> bool {
+        self.location().is_some_and(Location::is_velero)
     }
 
     /// When the newest Backup was created. For a run without a Backup, when the run was last known to be active.

@@ -9,7 +9,7 @@
 //! A Backup has its BackupJob's name and is created before the job succeeds, but the two watches may deliver
 //! them in either order (`docs/design/quota.md#running-backups`).
 
-use super::capability::{JOBS, known};
+use super::capability::{JOBS, is_local, known};
 use super::driver::RunState;
 use super::identity::{ArtifactId, Identity, Location, StrategyKind};
 use super::ledger::{Change, Ledger};
@@ -195,9 +195,10 @@ fn updated_run(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Rec
     }
 }
 
-/// Charges a run that may have written data but has no Backup; `None` if it is charged already or has no strategy.
+/// Charges a run that may have written data but has no Backup; `None` if it is charged already, has no strategy, or took
+/// a local snapshot, which does not outlast a run without a Backup.
 fn charge(ledger: &Ledger, run: &Record, reason: Reason, now: Timestamp) -> Option<Change> {
-    let identity = artifact_of(run)?;
+    let identity = artifact_of(run).filter(|identity| !is_local(&identity.strategy))?;
     let record = Record {
         name: identity.record_name(),
         subject: Subject::Artifact(identity),

@@ -2,11 +2,11 @@
 //! change the storage charged to a namespace (`docs/design/quota.md#ledger`).
 //!
 //! Transitions are idempotent and accept events in any order. A new record is written before the one it
-//! replaces is removed, and deleting a Backup never frees quota by itself. [`missing_backups`] finds missed
+//! replaces is removed, and deleting a Backup frees quota by itself only for a local snapshot. [`missing_backups`] finds missed
 //! deletions.
 
-use super::capability::{Capabilities, VELERO};
-use super::identity::{self, Identity, StrategyKind};
+use super::capability::{Capabilities, is_local};
+use super::identity::{self, Identity, Location, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{
     Application, BackupEntry, Reason, Record, RemoveReason, Size, SizeSource, State, Subject, Times,
@@ -174,7 +174,7 @@ fn is_missing_since(record: &Record, time: Timestamp) -> bool {
 /// Applies the Backup's reported size if it exceeds the Backup's earlier reports.
 fn with_reported(size: Size, before: Option<&BackupEntry>, fact: &BackupFact) -> Size {
     // Once a Velero backup is listed, its volume data is charged through the repository's directory.
-    if size.source == SizeSource::Measured && fact.strategy.kind == VELERO {
+    if size.source == SizeSource::Measured && fact.identity().location().is_some_and(Location::is_velero) {
         return size;
     }
 
@@ -271,9 +271,16 @@ pub fn backup_deleted(ledger: &Ledger, uid: &str, now: Timestamp) -> Vec<Change>
         .collect()
 }
 
-/// The record after one of its Backups was deleted. It stays charged, whether or not the driver deletes data.
+/// The record after one of its Backups was deleted. Data in a bucket stays charged, whether or not the driver deletes it.
 fn after_deletion(record: &Record, uid: &str, now: Timestamp) -> Record {
-    if record.capabilities.unwrap_or_default().deletes_data {
+    if record.location().is_none() && record.subject.strategy().is_some_and(is_local) {
+        let mut rest = released(record, Reason::PurgeConfirmed, now);
+        rest.backups.retain(|other, _| other != uid);
+        return rest;
+    }
+
+    // Cozystack asks Velero to delete a backup even if it does not know the strategy's kind.
+    if record.capabilities.unwrap_or_default().deletes_data || record.is_in_velero() {
         without_backup(record, uid, State::PendingPurge, Reason::DeletionRequested, now)
     } else {
         without_backup(record, uid, State::Retained, Reason::RetainedByDriver, now)

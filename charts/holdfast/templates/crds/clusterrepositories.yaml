@@ -316,6 +316,10 @@ spec:
                     description: Not supported.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  kopiaServer:
+                    description: Not supported.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   rclone:
                     description: Not supported.
                     type: object
@@ -568,6 +572,8 @@ spec:
                   rule: "!has(self.rclone)"
                 - message: "spec.backend.gdrive is not supported by this release: run rclone serve webdav for the remote, and use webDav"
                   rule: "!has(self.gdrive)"
+                - message: "spec.backend.kopiaServer is not supported by this release: name the storage behind the server, such as s3, with the repository's password"
+                  rule: "!has(self.kopiaServer)"
                 - message: spec.backend needs exactly one of filesystem, s3, azure, gcs, sftp and webDav
                   rule: "(has(self.filesystem) ? 1 : 0) + (has(self.s3) ? 1 : 0) + (has(self.azure) ? 1 : 0) + (has(self.gcs) ? 1 : 0) + (has(self.sftp) ? 1 : 0) + (has(self.webDav) ? 1 : 0) == 1"
               bootstrap:
@@ -705,6 +711,13 @@ spec:
                     minimum: 0.0
                     nullable: true
                     type: integer
+                  maxConcurrentVerifyJobs:
+                    description: Not supported.
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: "spec.concurrency.maxConcurrentVerifyJobs is not supported by this release: rename it to maxConcurrentVerifications"
+                      optionalOldSelf: true
+                      rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
                 type: object
               create:
                 description: >-
@@ -1007,8 +1020,20 @@ spec:
                           contentCacheSize:
                             description: See moverDefaults.
                             maxLength: 32
-                            nullable: true
-                            type: string
+                            maxProperties: 1
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            properties:
+                              percent:
+                                description: See moverDefaults.
+                                maximum: 100.0
+                                minimum: 1.0
+                                type: integer
+                              size:
+                                description: See moverDefaults.
+                                maxLength: 32
+                                pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                                type: string
+                            x-kubernetes-preserve-unknown-fields: true
                           contentCacheSizeMb:
                             description: See moverDefaults.
                             maximum: 1048576.0
@@ -1018,8 +1043,20 @@ spec:
                           metadataCacheSize:
                             description: See moverDefaults.
                             maxLength: 32
-                            nullable: true
-                            type: string
+                            maxProperties: 1
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            properties:
+                              percent:
+                                description: See moverDefaults.
+                                maximum: 100.0
+                                minimum: 1.0
+                                type: integer
+                              size:
+                                description: See moverDefaults.
+                                maxLength: 32
+                                pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                                type: string
+                            x-kubernetes-preserve-unknown-fields: true
                           metadataCacheSizeMb:
                             description: See moverDefaults.
                             maximum: 1048576.0
@@ -1044,10 +1081,6 @@ spec:
                         x-kubernetes-validations:
                         - message: spec.maintenance.mover.cache.capacity must be a size such as 5Gi
                           rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
-                        - message: "spec.maintenance.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                          rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
-                        - message: "spec.maintenance.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                          rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                       inheritSecurityContextFrom:
                         description: Not supported.
                         type: object
@@ -1581,10 +1614,22 @@ spec:
                         nullable: true
                         type: string
                       contentCacheSize:
-                        description: "`contentCacheSizeMb` as a size, such as 1Gi."
+                        description: "`contentCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`."
                         maxLength: 32
-                        nullable: true
-                        type: string
+                        maxProperties: 1
+                        pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                        properties:
+                          percent:
+                            description: Share of `capacity`.
+                            maximum: 100.0
+                            minimum: 1.0
+                            type: integer
+                          size:
+                            description: Such as 1Gi.
+                            maxLength: 32
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            type: string
+                        x-kubernetes-preserve-unknown-fields: true
                       contentCacheSizeMb:
                         description: Size of the content cache in MiB.
                         maximum: 1048576.0
@@ -1592,10 +1637,22 @@ spec:
                         nullable: true
                         type: integer
                       metadataCacheSize:
-                        description: "`metadataCacheSizeMb` as a size, such as 1Gi."
+                        description: "`metadataCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`."
                         maxLength: 32
-                        nullable: true
-                        type: string
+                        maxProperties: 1
+                        pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                        properties:
+                          percent:
+                            description: Share of `capacity`.
+                            maximum: 100.0
+                            minimum: 1.0
+                            type: integer
+                          size:
+                            description: Such as 1Gi.
+                            maxLength: 32
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            type: string
+                        x-kubernetes-preserve-unknown-fields: true
                       metadataCacheSizeMb:
                         description: Size of the metadata cache in MiB.
                         maximum: 1048576.0
@@ -1620,10 +1677,6 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.moverDefaults.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
-                    - message: "spec.moverDefaults.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
-                    - message: "spec.moverDefaults.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                   nodeSelector:
                     additionalProperties:
                       maxLength: 63

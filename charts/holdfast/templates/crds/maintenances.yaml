@@ -120,10 +120,22 @@ spec:
                         nullable: true
                         type: string
                       contentCacheSize:
-                        description: "`contentCacheSizeMb` as a size, such as 1Gi."
+                        description: "`contentCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`."
                         maxLength: 32
-                        nullable: true
-                        type: string
+                        maxProperties: 1
+                        pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                        properties:
+                          percent:
+                            description: Share of `capacity`.
+                            maximum: 100.0
+                            minimum: 1.0
+                            type: integer
+                          size:
+                            description: Such as 1Gi.
+                            maxLength: 32
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            type: string
+                        x-kubernetes-preserve-unknown-fields: true
                       contentCacheSizeMb:
                         description: Size of the content cache in MiB. Defaults to 128.
                         maximum: 1048576.0
@@ -131,10 +143,22 @@ spec:
                         nullable: true
                         type: integer
                       metadataCacheSize:
-                        description: "`metadataCacheSizeMb` as a size, such as 1Gi."
+                        description: "`metadataCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`."
                         maxLength: 32
-                        nullable: true
-                        type: string
+                        maxProperties: 1
+                        pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                        properties:
+                          percent:
+                            description: Share of `capacity`.
+                            maximum: 100.0
+                            minimum: 1.0
+                            type: integer
+                          size:
+                            description: Such as 1Gi.
+                            maxLength: 32
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            type: string
+                        x-kubernetes-preserve-unknown-fields: true
                       metadataCacheSizeMb:
                         description: Size of the metadata cache in MiB. Defaults to 512.
                         maximum: 1048576.0
@@ -164,10 +188,6 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
-                    - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
-                    - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                   inheritSecurityContextFrom:
                     description: Not supported.
                     type: object
@@ -640,6 +660,14 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.ownership.owner must contain only letters, digits and . _ @ / : - and must not be 'me', which kopia reserves for the current user"
                   rule: "!has(self.owner) || (self.owner.matches('^[A-Za-z0-9._@/:-]+$') && self.owner != 'me')"
+              readiness:
+                description: Not supported.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: "spec.readiness is not supported by this release: remove the field, and use the chart's alerts"
+                  optionalOldSelf: true
+                  rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
               repository:
                 description: Repository to maintain. Immutable.
                 properties:

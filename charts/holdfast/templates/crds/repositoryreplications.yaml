@@ -238,6 +238,10 @@ spec:
                     description: Not supported.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  kopiaServer:
+                    description: Not supported.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   rclone:
                     description: Not supported.
                     type: object
@@ -487,6 +491,8 @@ spec:
                   rule: "!has(self.rclone)"
                 - message: "spec.destination.gdrive is not supported by this release: run rclone serve webdav for the remote, and use webDav"
                   rule: "!has(self.gdrive)"
+                - message: "spec.destination.kopiaServer is not supported by this release: name the storage behind the server, such as s3, with the repository's password"
+                  rule: "!has(self.kopiaServer)"
                 - message: >-
                     spec.destination needs exactly one of filesystem, s3, azure, gcs, sftp and
                     webDav

@@ -136,10 +136,22 @@ spec:
                         nullable: true
                         type: string
                       contentCacheSize:
-                        description: "`contentCacheSizeMb` as a size, such as 1Gi."
+                        description: "`contentCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`."
                         maxLength: 32
-                        nullable: true
-                        type: string
+                        maxProperties: 1
+                        pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                        properties:
+                          percent:
+                            description: Share of `capacity`.
+                            maximum: 100.0
+                            minimum: 1.0
+                            type: integer
+                          size:
+                            description: Such as 1Gi.
+                            maxLength: 32
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            type: string
+                        x-kubernetes-preserve-unknown-fields: true
                       contentCacheSizeMb:
                         description: Size of the content cache in MiB. Defaults to 128.
                         maximum: 1048576.0
@@ -147,10 +159,22 @@ spec:
                         nullable: true
                         type: integer
                       metadataCacheSize:
-                        description: "`metadataCacheSizeMb` as a size, such as 1Gi."
+                        description: "`metadataCacheSizeMb` as 1Gi, `{size: 1Gi}` or `{percent: 20}`."
                         maxLength: 32
-                        nullable: true
-                        type: string
+                        maxProperties: 1
+                        pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                        properties:
+                          percent:
+                            description: Share of `capacity`.
+                            maximum: 100.0
+                            minimum: 1.0
+                            type: integer
+                          size:
+                            description: Such as 1Gi.
+                            maxLength: 32
+                            pattern: ^[0-9]*[.]?[0-9]+([KMGT]i|[kMGT]|[eE][0-9]+)?$
+                            type: string
+                        x-kubernetes-preserve-unknown-fields: true
                       metadataCacheSizeMb:
                         description: Size of the metadata cache in MiB. Defaults to 512.
                         maximum: 1048576.0
@@ -180,10 +204,6 @@ spec:
                     x-kubernetes-validations:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[+]?((0*[1-9][0-9]*([.][0-9]*)?|0*[.]0*[1-9][0-9]*)([KMGTPE]i|[kMGTPE]|[eE][+]?1?[0-9])?|[1-9][0-9]{9,}m)$')"
-                    - message: "spec.mover.cache.contentCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only contentCacheSizeMb"
-                      rule: "!has(self.contentCacheSize) || (!has(self.contentCacheSizeMb) && self.contentCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
-                    - message: "spec.mover.cache.metadataCacheSize must be a size such as 512Mi or 2Gi: correct it, or set only metadataCacheSizeMb"
-                      rule: "!has(self.metadataCacheSize) || (!has(self.metadataCacheSizeMb) && self.metadataCacheSize.matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
                   inheritSecurityContextFrom:
                     description: >-
                       Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit
@@ -784,6 +804,21 @@ spec:
                     - Continue
                     nullable: true
                     type: string
+                  onRepositoryUnavailable:
+                    description: Not supported.
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "spec.policy.onRepositoryUnavailable is not supported by this release: a restore waits for its repository; limit the attempts of its Job with spec.failurePolicy"
+                      optionalOldSelf: true
+                      rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                  repositoryRetry:
+                    description: Not supported.
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: "spec.policy.repositoryRetry is not supported by this release: a restore waits for its repository; limit the attempts of its Job with spec.failurePolicy"
+                      optionalOldSelf: true
+                      rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
                   waitTimeout:
                     description: >-
                       How long after creation to wait for a matching backup, such as `5m`. By

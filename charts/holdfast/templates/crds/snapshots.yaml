@@ -326,6 +326,16 @@ spec:
                         description: Name of the user. Unset if it is unknown.
                         nullable: true
                         type: string
+                      whyUnknown:
+                        description: Why the user is unknown.
+                        enum:
+                        - AuditDisabled
+                        - AuditGap
+                        - SeveralUsers
+                        - RequestNotSeen
+                        - null
+                        nullable: true
+                        type: string
                     required:
                     - kind
                     - name

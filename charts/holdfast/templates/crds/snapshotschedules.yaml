@@ -148,6 +148,14 @@ spec:
                     maxProperties: 64
                     type: object
                 type: object
+              readiness:
+                description: Not supported.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: "spec.readiness is not supported by this release: Ready does not show whether backups succeed; to gate a change on a backup, wait for a Snapshot"
+                  optionalOldSelf: true
+                  rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
               schedule:
                 description: When backups run.
                 properties:

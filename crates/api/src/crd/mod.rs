@@ -198,6 +198,11 @@ fn with_validations(
         for field in fields {
             reject_field(schema, field);
         }
+        if crd.spec.group == crate::names::GROUP {
+            for field in unsupported::ignored(&crd.spec.names.kind) {
+                reject_new_values(schema, field);
+            }
+        }
         for r in rules {
             add_rule(schema, r.at, json!({ "rule": r.rule, "message": r.message }));
         }
@@ -231,6 +236,15 @@ fn reject_field(schema: &mut Value, field: &Unsupported) {
         field.parent,
         json!({ "rule": rule, "message": field.message() }),
     );
+}
+
+/// Adds a field that the Rust type lacks, with a rule that accepts only the stored value.
+fn reject_new_values(schema: &mut Value, field: &Unsupported) {
+    let mut child = shape(field.shape);
+    child["description"] = json!(NOT_SUPPORTED);
+    child["x-kubernetes-validations"] =
+        json!([{ "rule": syntax::UNCHANGED, "message": field.message(), "optionalOldSelf": true }]);
+    node(schema, field.parent).expect("a parent")["properties"][field.field] = child;
 }
 
 /// The operator writes DeletedSnapshots and Artifacts, which must be able to record whatever a repository contains.
@@ -504,7 +518,7 @@ mod tests {
                 let untyped =
                     child["type"].is_null() && child["x-kubernetes-preserve-unknown-fields"] == json!(true);
                 assert!(
-                    !untyped,
+                    !untyped || child["properties"].is_object(),
                     "{path} would be ignored silently: give it a row in `unsupported`"
                 );
                 walk(child, &path);

@@ -73,32 +73,6 @@ macro_rules! no_reserved_keys {
     };
 }
 
-/// Accepts the sizes that convert to the field with the suffix `Mb`, unless that is set too.
-macro_rules! cache_size {
-    ($at:literal, $field:literal) => {
-        rule(
-            concat!($at, ".cache"),
-            concat!(
-                "!has(self.",
-                $field,
-                ") || (!has(self.",
-                $field,
-                "Mb) && self.",
-                $field,
-                ".matches('^([1-9][0-9]{0,5}([.][0-9]+)?M|([1-9][0-9]{0,2}([.][0-9]+)?|0?[.]0*[1-9][0-9]*)G)i?$'))"
-            ),
-            concat!(
-                $at,
-                ".cache.",
-                $field,
-                " must be a size such as 512Mi or 2Gi: correct it, or set only ",
-                $field,
-                "Mb"
-            ),
-        )
-    };
-}
-
 /// Lists rules by the path of their object, as `expression => message`. `mover:` adds the common rules for the mover
 /// settings at the given paths.
 macro_rules! rules {
@@ -108,8 +82,6 @@ macro_rules! rules {
             rule($at, no_reserved_keys!("podLabels"), concat!($at, ".podLabels ", reserved_key_message!())),
             rule($at, no_reserved_keys!("podAnnotations"), concat!($at, ".podAnnotations ", reserved_key_message!())),
             rule(concat!($at, ".cache"), CAPACITY, concat!($at, ".cache.capacity must be a size such as 5Gi")),
-            cache_size!($at, "contentCacheSize"),
-            cache_size!($at, "metadataCacheSize"),
         )+)?
         ]
     };

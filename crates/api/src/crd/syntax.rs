@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 /// Before Kubernetes 1.33, the API server excuses no unchanged value in an update of the status.
-const UNCHANGED: &str = "oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self";
+pub(super) const UNCHANGED: &str = "oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self";
 
 /// Adds the rule for each field at and below `path` whose name has one.
 pub(super) fn add_rules(node: &mut Value, path: &str) {

@@ -92,7 +92,7 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
         kopia_args: _,
     } = spec;
 
-    violations.check_affinity("spec.mover", mover.as_ref().map(|mover| &mover.own));
+    violations.check_mover("spec.mover", mover.as_ref().map(|mover| &mover.own));
 
     // Comparing every pair of paths would exceed the API server's CEL cost limit.
     let mut paths = std::collections::BTreeSet::new();
@@ -179,7 +179,7 @@ pub fn restore(spec: &RestoreSpec, namespace: Option<&str>) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::restore()));
     let mut violations = Violations(SCHEMA.check(spec));
 
-    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    violations.check_mover("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     if let Some(pvc) = &spec.target.pvc_ref {
         violations.check_namespace("spec.target.pvcRef", pvc.namespace.as_deref(), namespace);
     }
@@ -198,7 +198,7 @@ pub fn maintenance(spec: &MaintenanceSpec) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::maintenance()));
     let mut violations = Violations(SCHEMA.check(spec));
     violations.check_unprivileged("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
-    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    violations.check_mover("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     violations.0
 }
 
@@ -209,7 +209,7 @@ pub fn replication(spec: &RepositoryReplicationSpec, namespace: Option<&str>) ->
     let mut violations = Violations(SCHEMA.check(spec));
 
     violations.check_unprivileged("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
-    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    violations.check_mover("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     violations.check_backend("spec.destination", &spec.destination);
     violations.check_namespace("spec.sourceRef", spec.source_ref.namespace.as_deref(), namespace);
 
@@ -262,7 +262,7 @@ impl Violations {
             ("spec.moverDefaults", mover_defaults.as_ref()),
             ("spec.maintenance.mover", maintenance.map(|mover| &mover.own)),
         ] {
-            self.check_affinity(path, settings);
+            self.check_mover(path, settings);
             self.check_unprivileged(path, settings);
         }
         self.check_backend("spec.backend", backend);
@@ -329,10 +329,36 @@ impl Violations {
         }
     }
 
-    /// The CRDs omit the large schema of a pod's affinity.
-    fn check_affinity(&mut self, path: &str, settings: Option<&MoverDefaults>) {
+    /// The CRDs omit the large schema of a pod's affinity, and their rules cannot read a cache size.
+    fn check_mover(&mut self, path: &str, settings: Option<&MoverDefaults>) {
         if let Some(error) = settings.and_then(|settings| settings.affinity.as_ref()?.validation_error()) {
             self.add(format!("{path}.affinity is not a valid pod affinity: {error}"));
+        }
+
+        let Some(cache) = settings.and_then(|settings| settings.cache.as_ref()) else {
+            return;
+        };
+        for (field, size, mebibytes) in [
+            (
+                "contentCacheSize",
+                &cache.content_cache_size,
+                cache.content_cache_size_mb,
+            ),
+            (
+                "metadataCacheSize",
+                &cache.metadata_cache_size,
+                cache.metadata_cache_size_mb,
+            ),
+        ] {
+            if size
+                .as_ref()
+                .is_some_and(|size| !size.is_valid() || mebibytes.is_some())
+            {
+                self.add(format!(
+                    "{path}.cache.{field} must be a size from 1Mi to 1Ti, such as 512Mi, {{size: 2Gi}} or {{percent: 20}}: \
+                     correct it, or set only {field}Mb"
+                ));
+            }
         }
     }
 

@@ -8,16 +8,16 @@ use holdfast_api::repository::{ExecutionMode, RepositoryPhase, RepositoryStatus}
 use holdfast_api::restore::RestorePhase;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::snapshot::{JobStatus, RunFailure, SnapshotPhase, Timing};
+use holdfast_api::unsupported::{self, Unsupported};
 use holdfast_api::{
     BackupStore, ClusterRepository, DeletedSnapshot, Maintenance, Repository, RepositoryReplication,
-    RepositorySpec, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule,
+    RepositorySpec, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, decode,
 };
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{ApiResource, DynamicObject, ObjectMeta};
 use kube::core::DynamicResourceScope;
 use kube::{Resource, ResourceExt as _};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::client::connect::Connection;
@@ -30,6 +30,9 @@ use crate::client::object_name::ObjectName;
 pub struct AnyObject {
     #[serde(skip)]
     pub kind: &'static Kind,
+    /// The fields that are set, but that the operator ignores.
+    #[serde(skip)]
+    pub ignored: Vec<&'static Unsupported>,
     content: Content,
 }
 
@@ -50,11 +53,11 @@ macro_rules! content {
         }
 
         impl Content {
-            fn decode(kind: &Kind, object: &DynamicObject) -> serde_json::Result<Self> {
+            fn decode(kind: &Kind, object: &DynamicObject) -> Result<Self, String> {
                 $(if kind.is::<$kind>() {
-                    return decode(object).map(Self::$kind);
+                    return decode::from_value(&serde_json::json!(object)).map(Self::$kind);
                 })+
-                Err(serde::de::Error::custom("the plugin has no type for this kind"))
+                Err("the plugin has no type for this kind".to_owned())
             }
 
             fn metadata(&self) -> &ObjectMeta {
@@ -83,7 +86,7 @@ macro_rules! content {
 
             fn try_from(object: $kind) -> anyhow::Result<Self> {
                 let kind = Kind::named(&$kind::kind(&()))?;
-                Ok(Self { kind, content: Content::$kind(Box::new(object)) })
+                Ok(Self { kind, ignored: Vec::new(), content: Content::$kind(Box::new(object)) })
             }
         })+
     };
@@ -101,10 +104,6 @@ content!(
     SnapshotPolicy,
     SnapshotSchedule,
 );
-
-fn decode<K: DeserializeOwned>(object: &DynamicObject) -> serde_json::Result<K> {
-    serde_json::to_value(object).and_then(serde_json::from_value)
-}
 
 /// What can be read of an object that does not match its type.
 #[derive(Debug, Clone, Serialize)]
@@ -135,15 +134,27 @@ impl AnyObject {
 
     /// Decodes an object of `kind`. If that fails, [`Self::decoding_error`] says why.
     pub fn decode(kind: &'static Kind, object: DynamicObject) -> Self {
+        let is_set = |field: &&Unsupported| {
+            !field
+                .path()
+                .split('.')
+                .fold(&object.data, |node, name| &node[name])
+                .is_null()
+        };
+        let ignored = unsupported::ignored(&kind.name).iter().filter(is_set).collect();
         let content = Content::decode(kind, &object).unwrap_or_else(|error| {
             let status = object.data.get("status").filter(|status| !status.is_null());
             Content::Undecodable(Box::new(Undecodable {
                 status: status.map(|status| CommonStatus::deserialize(status).unwrap_or_default()),
                 metadata: object.metadata,
-                error: error.to_string(),
+                error,
             }))
         });
-        Self { kind, content }
+        Self {
+            kind,
+            ignored,
+            content,
+        }
     }
 
     /// The object, if it is a `K` and was decoded.

@@ -80,7 +80,14 @@ async fn cascade_names_who_deleted_the_policy() {
 async fn cascade_without_a_review_names_only_the_owner() {
     let env = with_scheduled_backups().await;
     env.delete("snapshotschedules/wiki");
-    assert_explained(&env, &["An unknown user deleted schedule wiki at"]).await;
+    assert_explained(
+        &env,
+        &[
+            "An unknown user deleted schedule wiki at",
+            "while the Helm value deletions.audit was false.",
+        ],
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -117,6 +124,7 @@ async fn wave_is_summarized_by_user_and_does_not_blame_a_later_deletion() {
             "alice deleted",
             "John Q. Public deleted",
             "An unknown user deleted",
+            "when several users asked for that within a minute.",
         ],
     )
     .await;

@@ -20,6 +20,7 @@ mod former_names;
 mod held_backups;
 mod history;
 mod json_output;
+mod kopiur_fields;
 mod listing;
 mod long_backups;
 mod lost_disks;

@@ -396,7 +396,7 @@ async fn set_retention(env: &TestEnv, retention: Value) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn verdict_at_a_size_limit_names_neither_a_managed_backup_nor_a_sufficient_limit() {
+async fn verdict_at_a_size_limit_names_a_limit_but_no_managed_backup() {
     let env = protected(&[("v0", 6 * MIB)]).await;
     for version in 1..6 {
         env.set_files("data", &[(&format!("v{version}"), 6 * MIB)]);
@@ -413,7 +413,7 @@ async fn verdict_at_a_size_limit_names_neither_a_managed_backup_nor_a_sufficient
             .assert_has(&format!(
                 "allows {limit}, and the usage is 36Mi, with 0 in the recycle bin."
             ))
-            .assert_has("An administrator can raise the limit.");
+            .assert_has("raise the limit to 37Mi, plus what the next backups add.");
         assert_eq!(advice.text.contains("shorter retention"), makes_room, "{advice}");
         assert!(!advice.text.contains("kubectl"), "{advice}");
     }
@@ -495,7 +495,7 @@ async fn verdict_at_a_size_limit_names_the_backup_of_a_retired_pvc_once_it_is_me
     env.set_fault(Op::List, Fault::Stall);
     set_limit(&env, "8Mi").await;
     let advice = blocked_backup(&env, "wiki").await;
-    advice.assert_has("not measured yet");
+    advice.assert_has("Holdfast is measuring the backups");
     assert!(!advice.text.contains("kubectl delete"), "{advice}");
 
     env.clear_faults();
@@ -584,7 +584,7 @@ async fn backup_is_not_told_to_wait_for_a_prune_that_only_it_would_cause() {
 
     let advice = blocked_backup(&env, "wiki").await;
     advice
-        .assert_has("An administrator can raise the limit.")
+        .assert_has("raise the limit to 17Mi, plus what the next backups add.")
         .assert_has("shorter retention");
 
     set_retention(&env, json!({ "keepLatest": 2 })).await;
@@ -592,7 +592,7 @@ async fn backup_is_not_told_to_wait_for_a_prune_that_only_it_would_cause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn verdict_promises_no_size_limit_while_prunes_fill_the_recycle_bin() {
+async fn verdict_names_a_size_limit_that_admits_the_backup_while_prunes_fill_the_recycle_bin() {
     let env = protected(&[("dump-0", 4 * MIB)]).await;
     set_retention(&env, json!({ "keepLatest": 3 })).await;
     for hour in 1..7 {
@@ -604,7 +604,9 @@ async fn verdict_promises_no_size_limit_while_prunes_fill_the_recycle_bin() {
     blocked_backup(&env, "wiki")
         .await
         .assert_has("allows 13Mi, and the usage is 28Mi, with 16Mi in the recycle bin.")
-        .assert_has("An administrator can raise the limit.");
+        .assert_has("raise the limit to 15Mi, plus what the next backups add.");
+    set_limit(&env, "15Mi").await;
+    assert_none_waits(&env).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -7,7 +7,7 @@
 pub mod probe;
 pub mod webhook;
 
-use holdfast_api::audit::DeletedKind;
+use holdfast_api::audit::{DeletedKind, WhyUnknown};
 use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
 use kube::core::ObjectMeta;
@@ -99,12 +99,19 @@ pub fn owner_id(kind: DeletedKind, metadata: &ObjectMeta) -> String {
 pub struct Audit {
     records: Mutex<Records>,
     slow_until: Mutex<Option<Timestamp>>,
+    /// When the webhook last saw a request to delete something.
+    last_deletion: Mutex<Option<Timestamp>>,
+    /// Since when the webhook has been receiving requests. `None` during a gap.
+    recording_since: Mutex<Option<Timestamp>>,
 }
 
 impl Audit {
     /// Notes that `user` has asked for a change to the object with this UID.
     pub fn propose(&self, uid: &str, change: Change<'_>, user: &str, now: Timestamp) {
         let user = Some(format!("{user:.MAX_USER_CHARS$}"));
+        if change == Change::Delete {
+            *self.last_deletion.lock() = Some(now);
+        }
         let mut records = self.records.lock();
         match records.get((uid, change)) {
             Some(other) if now.duration_since(other.at) < CANDIDATE_LIFETIME => {
@@ -154,13 +161,33 @@ impl Audit {
         record.user.clone()
     }
 
+    fn was_seen(&self, subject: impl Hash) -> bool {
+        self.records
+            .lock()
+            .get(subject)
+            .is_some_and(|record| record.is_confirmed)
+    }
+
+    /// Why nobody is known for a deletion at `time`. `id` is the object's [`owner_id`].
+    #[must_use]
+    pub fn why_unknown(&self, kind: DeletedKind, id: &str, time: Timestamp) -> WhyUnknown {
+        if self.was_seen((kind, id)) || self.was_seen((id, Change::Delete)) {
+            WhyUnknown::SeveralUsers
+        } else if self.recording_since.lock().is_none_or(|since| time <= since) {
+            WhyUnknown::AuditGap
+        } else {
+            WhyUnknown::RequestNotSeen
+        }
+    }
+
     /// Remembers when an owner of Snapshots was deleted, and by whom. Even an unknown user replaces that of an earlier
     /// object with the same [`owner_id`].
     pub fn owner_deleted(&self, kind: DeletedKind, metadata: &ObjectMeta, now: Timestamp) {
+        let uid = metadata.uid.as_deref().unwrap_or_default();
         let record = Record {
-            user: self.user(metadata.uid.as_deref().unwrap_or_default(), Change::Delete),
+            user: self.user(uid, Change::Delete),
             at: metadata.deletion_timestamp.as_ref().map_or(now, |time| time.0),
-            is_confirmed: true,
+            is_confirmed: self.was_seen((uid, Change::Delete)),
         };
         self.records
             .lock()
@@ -176,13 +203,33 @@ impl Audit {
             .map(|record| (record.user.clone(), record.at))
     }
 
+    /// Ends a gap that [`Self::was_slow`] began.
+    pub fn resume(&self, now: Timestamp) {
+        *self.recording_since.lock() = Some(now);
+    }
+
+    /// Starts the quiet windows again at the latest deletion, because slow requests spread a wave over more time.
+    pub fn requests_are_slow(&self) {
+        if let Some(time) = *self.last_deletion.lock() {
+            self.postpone(time);
+        }
+    }
+
+    /// Starts the quiet windows again at `time`.
+    pub fn postpone(&self, time: Timestamp) {
+        let mut slow_until = self.slow_until.lock();
+        *slow_until = (*slow_until).max(Some(time));
+    }
+
     /// Records that the webhook may have delayed or missed requests until `now`, and forgets the unconfirmed requests.
     /// Otherwise a change that the webhook missed could be attributed to a user whose own request was rejected.
     pub fn was_slow(&self, now: Timestamp) {
-        *self.slow_until.lock() = Some(now);
+        self.postpone(now);
+        *self.recording_since.lock() = None;
         let Records { young, old, .. } = &mut *self.records.lock();
         for records in [young, old] {
-            records.retain(|_, record| record.is_confirmed);
+            // A record without a user can blame nobody.
+            records.retain(|_, record| record.is_confirmed || record.user.is_none());
         }
     }
 

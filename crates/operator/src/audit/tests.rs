@@ -65,6 +65,37 @@ fn missed_request_does_not_confirm_an_earlier_candidate() {
 }
 
 #[test]
+fn unknown_user_has_a_cause() {
+    let audit = Audit::default();
+    assert_eq!(
+        audit.why_unknown(DeletedKind::Snapshot, "uid", at(5)),
+        WhyUnknown::AuditGap
+    );
+    audit.resume(at(10));
+    assert_eq!(
+        audit.why_unknown(DeletedKind::Snapshot, "uid", at(5)),
+        WhyUnknown::AuditGap
+    );
+    assert_eq!(
+        audit.why_unknown(DeletedKind::Snapshot, "uid", at(11)),
+        WhyUnknown::RequestNotSeen
+    );
+    audit.was_slow(at(12));
+    assert_eq!(
+        audit.why_unknown(DeletedKind::Snapshot, "uid", at(13)),
+        WhyUnknown::AuditGap
+    );
+
+    audit.propose("uid", Change::Delete, "alice", at(20));
+    audit.propose("uid", Change::Delete, "bob", at(20));
+    audit.confirm(&object(&[]), true, at(20));
+    assert_eq!(
+        audit.why_unknown(DeletedKind::Snapshot, "uid", at(20)),
+        WhyUnknown::SeveralUsers
+    );
+}
+
+#[test]
 fn deleter_of_an_owner_is_not_blamed_for_its_successor() {
     let audit = Audit::default();
     let user = || audit.owner(DeletedKind::Namespace, "shop").unwrap().0;

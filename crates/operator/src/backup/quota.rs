@@ -21,9 +21,9 @@ use holdfast_core::command::Command;
 use holdfast_core::health::MAX_WAIT;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::SourceId;
-use holdfast_quota_core::Location;
 use holdfast_quota_core::admission::{Decision, RejectReason};
 use holdfast_quota_core::snapshots::Run;
+use holdfast_quota_core::{Dimension, Location, amount};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -94,11 +94,27 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
                     Command::new("doctor").namespace(&namespace)
                 )
             } else if view.is_safety_backup() {
-                "Deleting backups makes no room for a safety backup while they are in the recycle bin. An administrator can \
-                 raise the limit."
-                    .to_owned()
+                // Its allowance is at least one limit's worth.
+                let limits = quota.limits(&namespace).into_iter();
+                let full = limits.filter(|(dimension, usage)| {
+                    *dimension == Dimension::Size && usage.used / 2 >= usage.limit
+                });
+                let needed = full.map(|(_, usage)| usage.used / 2 + 1).max();
+                format!(
+                    "Deleting backups makes no room for a safety backup while they are in the recycle bin. An administrator \
+                     can raise the limit{}.",
+                    needed.map_or_else(String::new, |bytes| format!(
+                        " to {}",
+                        amount::sufficient_bytes(bytes)
+                    ))
+                )
             } else {
                 let explanation = verdict::of(ctx, quota.as_ref(), view, &inputs.repository);
+                for (key, since) in &explanation.unmeasured {
+                    if let Some(repository) = ctx.cache.repository(key) {
+                        request_scan(ctx, &repository, *since).await;
+                    }
+                }
                 let is_recent = created > Some(ctx.clock.now() - MAX_WAIT);
                 if explanation.is_wait && is_recent && !inputs.repository.holds_mass_deletion() {
                     cause = Reason::QuotaUnknown;

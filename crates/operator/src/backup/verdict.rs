@@ -3,7 +3,7 @@
 //! [`Outlook::verdict`] chooses a remedy, called the verdict. This module reads the namespace's backups, policies and limits
 //! for that decision, and formats the result.
 
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::retention::{Input, backup_interval, counts, is_recent_safety_backup};
 use crate::cache::unmanaged::{self, Advice, Selector};
 use crate::cache::views::{RepositoryView, SnapshotView};
@@ -23,7 +23,7 @@ use holdfast_quota::snapshot_quota::SnapshotQuota;
 use holdfast_quota_core::snapshots::LimitUsage;
 use holdfast_quota_core::snapshots::verdict::{Backup, Obstacle, Outlook, Source, Verdict};
 use holdfast_quota_core::usage::Totals;
-use holdfast_quota_core::{Dimension, Location, Record, SizeSource};
+use holdfast_quota_core::{Dimension, Location, Record, SizeSource, amount};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,12 +44,16 @@ pub struct Explanation {
     pub is_wait: bool,
     /// The [`Source::spare`] backups of the namespace.
     pub spare: Vec<Location>,
+    /// The repositories that the verdict waits to have measured, each with the time of its newest unmeasured backup.
+    pub unmeasured: BTreeMap<RepositoryKey, Timestamp>,
 }
 
 /// The last verdict of a namespace. Its waiting backups share it, because computing one reads all its Snapshots.
 pub struct LastVerdict {
     explanation: Explanation,
     reached_at: Timestamp,
+    /// See [`scans`]. A measurement can end without changing the usage.
+    scans: Vec<Option<Timestamp>>,
     limits: Vec<(Dimension, LimitUsage)>,
     is_running: bool,
     policies: Vec<Arc<SnapshotPolicy>>,
@@ -74,6 +78,7 @@ pub fn of(
     if let Some(last) = ctx.quota_verdicts.lock().get(&namespace)
         && is_fresh(last)
         && last.unfinished.contains(view.uid())
+        && last.scans == scans(ctx, &last.explanation)
         && (&last.limits, &last.policies, last.is_running) == (&limits, &policies, is_running)
     {
         return last.explanation.clone();
@@ -102,12 +107,14 @@ pub fn of(
         text: facts.describe(&verdict),
         is_wait: verdict == Verdict::Wait,
         spare: spare.filter_map(|name| Some(stored(name)?.at)).collect(),
+        unmeasured: facts.unmeasured(&verdict),
     };
 
     let unfinished = facts.snapshots.iter().filter(|view| is_unfinished(view));
     let last = LastVerdict {
         explanation: explanation.clone(),
         reached_at: now,
+        scans: scans(ctx, &explanation),
         limits,
         is_running,
         policies,
@@ -117,6 +124,19 @@ pub fn of(
     verdicts.retain(|_, last| is_fresh(last));
     verdicts.insert(namespace.clone(), last);
     explanation
+}
+
+/// When each unmeasured repository was last scanned.
+fn scans(ctx: &Context, explanation: &Explanation) -> Vec<Option<Timestamp>> {
+    let last_scan = |key| {
+        ctx.cache
+            .repository(key)?
+            .status
+            .catalog
+            .as_ref()?
+            .last_refresh_at
+    };
+    explanation.unmeasured.keys().map(last_scan).collect()
 }
 
 fn is_unfinished(view: &SnapshotView) -> bool {
@@ -142,6 +162,23 @@ struct Facts<'a> {
 impl Facts<'_> {
     fn record(&self, view: &SnapshotView) -> Option<&Record> {
         self.records.get(&usage::stored(&self.ctx.cache, view)?.at)
+    }
+
+    fn unmeasured(&self, verdict: &Verdict) -> BTreeMap<RepositoryKey, Timestamp> {
+        if !matches!(verdict, Verdict::Act(remedies) if remedies.obstacle == Some(Obstacle::Unmeasured)) {
+            return BTreeMap::new();
+        }
+        let all = self.snapshots.iter().filter_map(|view| {
+            let record = self
+                .record(view)
+                .filter(|record| record.size.source != SizeSource::Measured)?;
+            Some((
+                view.recorded_repository()?,
+                record.times.last_backup_at.or(record.times.recorded_at)?,
+            ))
+        });
+        // Of the pairs with one key, the map keeps the last.
+        all.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn outlook(
@@ -279,10 +316,14 @@ impl Facts<'_> {
         let obstacle = remedies.obstacle.map(|obstacle| self.describe_obstacle(obstacle));
         let (cause, details) = obstacle.unwrap_or_default();
         let mut text = format!("{cause} An administrator can raise the limit");
-        text += &remedies.limit.map_or_else(
-            || ".".to_owned(),
-            |limit| format!(" to {}.", units::count(limit, "backup")),
-        );
+        text += &match (remedies.limit, remedies.size_limit) {
+            (Some(limit), _) => format!(" to {}.", units::count(limit, "backup")),
+            (None, Some(bytes)) => format!(
+                " to {}, plus what the next backups add.",
+                amount::sufficient_bytes(bytes)
+            ),
+            (None, None) => ".".to_owned(),
+        };
 
         if let Some(days) = remedies.keep_daily {
             text += &format!(
@@ -322,9 +363,16 @@ impl Facts<'_> {
                 String::new(),
             ),
             Obstacle::Deletion => (
-                "Deleting older backups may not help. Either they are not measured yet, or the remaining backups and the \
-                 recycle bin could still exceed the limit.",
+                "No deletion is certain to make room, because the remaining backups and the recycle bin could still \
+                 exceed the limit.",
                 self.describe_pins(),
+            ),
+            Obstacle::Unmeasured => (
+                "Delete nothing yet: Holdfast is measuring the backups, and then says here what makes room.",
+                format!(
+                    " If this message remains after a few minutes, check the repositories with `{}`.",
+                    Command::new("doctor").namespace(self.namespace)
+                ),
             ),
             Obstacle::Bin => (
                 "The recycle bin and recent safety backups take the room, so deleting more backups would not help.",

@@ -8,7 +8,7 @@ use crate::cache::history::pvc_of_deleted;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::Context;
-use holdfast_api::audit::{Counts, DeletedBy, DeletedKind, summarize};
+use holdfast_api::audit::{Counts, DeletedBy, DeletedKind, WhyUnknown, summarize};
 use holdfast_api::{DeletedSnapshot, names};
 use holdfast_core::deletion::{DeletionPlan, NamespaceState, Owner, PrunedBy, SnapshotFacts};
 use holdfast_protocol::ids::SnapshotId;
@@ -23,26 +23,21 @@ pub(crate) fn deleted_by(ctx: &Context, observed: &ObservedQueue, uid: &str) -> 
         return Some(stored.clone());
     }
 
-    let own = DeletedBy {
-        // The webhook does not see the operator's requests, so a candidate for a prune may be of a rejected one.
-        user: if is_prune(view) {
-            None
-        } else {
-            ctx.audit.user(uid, Change::Delete)
-        },
-        kind: DeletedKind::Snapshot,
-        name: facts.name.clone(),
-        time: facts.deleted_at,
-    };
+    // The webhook does not see the operator's requests, so a candidate for a prune may be of a rejected one.
+    let user = ctx.audit.user(uid, Change::Delete).filter(|_| !is_prune(view));
+    let mut own = deletion(
+        ctx,
+        user,
+        DeletedKind::Snapshot,
+        facts.name.clone(),
+        uid,
+        facts.deleted_at,
+    );
+    own.why_unknown.take_if(|_| is_prune(view));
     let unseen = own.user.is_none().then_some((None, own.time));
     let mut owners = deleted_owners(ctx, view, facts).filter_map(|(kind, name, id)| {
         let (user, time) = ctx.audit.owner(kind, &id).or(unseen.clone())?;
-        Some(DeletedBy {
-            user,
-            kind,
-            name,
-            time,
-        })
+        Some(deletion(ctx, user, kind, name, &id, time))
     });
 
     Some(match owners.find(|owner| owner.time <= own.time) {
@@ -52,11 +47,39 @@ pub(crate) fn deleted_by(ctx: &Context, observed: &ObservedQueue, uid: &str) -> 
             if own.user == owner.user {
                 owner
             } else {
-                DeletedBy { user: None, ..own }
+                DeletedBy {
+                    user: None,
+                    why_unknown: owner.why_unknown.or(Some(WhyUnknown::SeveralUsers)),
+                    ..own
+                }
             }
         }
         Some(_) | None => own,
     })
+}
+
+/// The record of a deletion, which says why its user is unknown. `id` is the object's [`crate::audit::owner_id`].
+pub(crate) fn deletion(
+    ctx: &Context,
+    user: Option<String>,
+    kind: DeletedKind,
+    name: String,
+    id: &str,
+    time: Timestamp,
+) -> DeletedBy {
+    let why_unknown = user
+        .is_none()
+        .then(|| match ctx.audit.why_unknown(kind, id, time) {
+            WhyUnknown::AuditGap if !ctx.settings.audit => WhyUnknown::AuditDisabled,
+            why => why,
+        });
+    DeletedBy {
+        user,
+        why_unknown,
+        kind,
+        name,
+        time,
+    }
 }
 
 /// The kind, name and [`crate::audit::owner_id`] of each deleted object that takes the Snapshot with it.
@@ -210,6 +233,11 @@ pub(crate) fn log(action: Action<'_>, member: &Member) {
         pvc,
         snapshot,
         backup = member.snapshot_id().map(SnapshotId::as_str),
+        backup_time = member.start_time().map(tracing::field::display),
+        why_unknown = by
+            .filter(|_| matches!(action, "hold" | "deletion"))
+            .and_then(|by| by.why_unknown)
+            .map(tracing::field::debug),
         deleted_with = by.and_then(|by| by.owner("")),
         approved_by = member.approved_by(),
         "audit"

@@ -55,7 +55,9 @@ impl From<Blocked> for StartError {
 impl From<AccessError> for Blocked {
     fn from(error: AccessError) -> Self {
         let reason = match error {
-            AccessError::UnknownKind | AccessError::NotFound(_) => Reason::RepositoryNotFound,
+            AccessError::UnknownKind | AccessError::NotFound(_) | AccessError::Undecodable(_) => {
+                Reason::RepositoryNotFound
+            }
             AccessError::NotAllowed { .. } => Reason::NamespaceNotAllowed,
         };
         Self::new(reason, error.to_string())

@@ -21,7 +21,7 @@ use crate::metrics::DeletionOutcome;
 use crate::purge::BatchJob;
 use crate::repository_state::binned::entry_of;
 use crate::repository_state::snapshot_status::needs_pin_result;
-use holdfast_api::audit::{DeletedBy, DeletedKind};
+use holdfast_api::audit::DeletedKind;
 use holdfast_api::bin::{Cause, DeletedSnapshotStatus};
 use holdfast_api::snapshot::UnmanagedCause;
 use holdfast_api::{DeletedSnapshot, Snapshot, SnapshotPolicy, diff, names};
@@ -614,14 +614,10 @@ pub async fn delete_now(
     }
 
     let now = ctx.clock.now();
-    let by = DeletedBy {
-        user: ctx
-            .audit
-            .user(view.uid(), Change::Annotate(names::DELETE_NOW, None)),
-        kind: DeletedKind::Snapshot,
-        name: view.name_any(),
-        time: now,
-    };
+    let user = ctx
+        .audit
+        .user(view.uid(), Change::Annotate(names::DELETE_NOW, None));
+    let by = trail::deletion(ctx, user, DeletedKind::Snapshot, view.name_any(), view.uid(), now);
     let Some(mut entry) = super::entry(
         ctx,
         view,

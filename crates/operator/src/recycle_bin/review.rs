@@ -777,6 +777,13 @@ impl<'a> SourceReview<'a> {
         if core.approved && !entry.is_delete_now_requested() {
             status.approved_at.get_or_insert(now);
         }
+        // A purge has been withdrawn.
+        if let Some(deletion) = &mut status.deletion
+            && status.approved_at.is_none()
+            && !entry.is_delete_now_requested()
+        {
+            deletion.approved_by = None;
+        }
 
         let since = status.hold.as_ref().map_or(now, |hold| hold.since);
         status.hold = core.hold.map(|hold| Hold {

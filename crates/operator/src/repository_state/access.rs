@@ -24,6 +24,10 @@ pub enum AccessError {
     UnknownKind,
     #[error("{0} does not exist. Create it.")]
     NotFound(RepositoryKey),
+    #[error(
+        "Holdfast cannot decode {0}. Correct the field that its event UndecodableObject and `kubectl holdfast doctor` name."
+    )]
+    Undecodable(RepositoryKey),
     #[error("Namespace {namespace} may not use {repository}: {cause}.")]
     NotAllowed {
         namespace: String,
@@ -158,7 +162,9 @@ pub fn extra_connect_seconds(view: &RepositoryView) -> i64 {
 /// Looks up a referenced repository; `None` stands for an unknown kind.
 pub fn find(cache: &Cache, key: Option<&RepositoryKey>) -> Result<Arc<RepositoryView>, AccessError> {
     let key = key.ok_or(AccessError::UnknownKind)?;
-    cache
-        .repository(key)
-        .ok_or_else(|| AccessError::NotFound(key.clone()))
+    match cache.repository(key) {
+        Some(view) => Ok(view),
+        None if cache.is_undecodable(key) => Err(AccessError::Undecodable(key.clone())),
+        None => Err(AccessError::NotFound(key.clone())),
+    }
 }

@@ -5,10 +5,11 @@
 use super::{exempt, returns};
 use crate::cache::Cache;
 use crate::cache::health::PvcState;
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::retention::{Facts, Input, counts, ended_at, group, is_policy_managed, keep, sizes_of};
 use crate::cache::views::SnapshotView;
 use crate::identity::{self, IdentityError, Resolved};
+use crate::repository_state::access::AccessError;
 use crate::repository_state::prune::{BY_RETENTION, Prune, is_adopting, missing_deletion_policy};
 use crate::repository_state::snapshot_status::pin_status;
 use crate::targets::{self, Target};
@@ -50,6 +51,8 @@ pub struct TargetFacts {
     pub target: Target,
     /// Whether the repository object exists.
     pub repository_exists: bool,
+    /// The repository object, if it counts as missing only because it cannot be decoded.
+    pub undecodable: Option<RepositoryKey>,
     /// Whether the repository object does not allow the policy's namespace.
     pub namespace_excluded: bool,
     /// One message for each option that the repository's engine does not support.
@@ -64,6 +67,9 @@ impl TargetFacts {
         Self {
             identity: identity::of_target(cache, key, &target),
             repository_exists: view.is_some(),
+            undecodable: target
+                .repository_key()
+                .filter(|key| view.is_none() && cache.is_undecodable(key)),
             namespace_excluded: target
                 .repository_key()
                 .is_some_and(|repository| cache.excludes(&repository, &key.namespace)),
@@ -74,6 +80,12 @@ impl TargetFacts {
 
     /// The reason and message if this target cannot be backed up.
     fn problem(&self) -> Option<(Reason, String)> {
+        if let Some(key) = self.undecodable.clone() {
+            return Some((
+                Reason::RepositoryNotFound,
+                AccessError::Undecodable(key).to_string(),
+            ));
+        }
         if !self.repository_exists {
             let name = self
                 .target

@@ -53,6 +53,7 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> PolicyFacts {
             namespace_excluded: false,
             target: crate::targets::of(&crate::cache::Cache::new(), &policy).remove(0),
             repository_exists: true,
+            undecodable: None,
             unsupported: Vec::new(),
             identity: Ok(Resolved {
                 in_force: InForce::Requested(SourceIdentity {

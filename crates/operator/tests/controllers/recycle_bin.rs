@@ -606,6 +606,19 @@ async fn delete_now_skips_the_window_except_for_a_pinned_snapshot() {
 }
 
 #[tokio::test]
+async fn withdrawn_purge_leaves_no_approver() {
+    let mut bin = Bin::new(3, 10).await;
+    bin.delete(&["s1"]).await;
+    // A purge recorded its user, and its annotation was removed before a Job started.
+    bin.fixture.server.edit(&bin.entry("s1").0, |entry| {
+        entry["status"]["deletion"]["approvedBy"] = json!("carol")
+    });
+    bin.pass(1).await;
+    assert_eq!(bin.destroyed, [""; 0]);
+    assert_eq!(bin.entry("s1").1["status"]["deletion"]["approvedBy"], Value::Null);
+}
+
+#[tokio::test]
 async fn delete_now_on_a_snapshot_of_a_policy_is_refused_with_a_warning() {
     let bin = Bin::new(1, 10).await;
     bin.annotate(&snapshot_path("s0"), names::DELETE_NOW, "true");

@@ -1,6 +1,6 @@
 //! Describes the part of an S3 bucket that a BackupStore lists, and maps object keys to their owners.
 
-use crate::capability::{FOUNDATIONDB, MARIADB, VELERO};
+use crate::capability::{self, FOUNDATIONDB, MARIADB, VELERO, known};
 use crate::{Location, Reason, Record, State};
 use std::collections::BTreeSet;
 
@@ -11,11 +11,12 @@ const GENERATED_SUFFIX_LENGTH: usize = 5;
 
 /// The drivers that Cozystack's default strategies point at its shared bucket. Altinity is not one of them:
 /// ClickHouse has its own bucket by default, and its Backups do not name a bucket.
-pub const COZYSTACK_DRIVERS: [&str; 8] = [
+pub const COZYSTACK_DRIVERS: [&str; 9] = [
     "CNPG",
     "Etcd",
     FOUNDATIONDB,
     "Kafka",
+    "Kubernetes",
     MARIADB,
     "Rabbitmq",
     "Redis",
@@ -245,7 +246,9 @@ impl Scope {
             }
 
             match at.base_uri.split_once("://") {
-                Some(("velero", _)) if declared => return self.search_velero(record.namespace(), &at.key),
+                Some(("velero", _)) if declared || self.declares(record.namespace(), VELERO) => {
+                    return self.search_velero(record.namespace(), &at.key);
+                }
                 Some(("blobstore", host)) if preset => return self.search_foundationdb(host, &at.key),
                 // The data is in another bucket or cannot be recognized, whatever is declared.
                 Some(("s3" | "gs" | "velero" | "blobstore", _)) => return None,
@@ -354,9 +357,10 @@ impl Scope {
             return None;
         }
 
-        match record.subject.identity()?.strategy.kind.as_str() {
+        let driver = known(record.subject.strategy()?)?;
+        match driver.kind {
             FOUNDATIONDB => Some(self.foundationdb_keys(job)),
-            VELERO => {
+            _ if driver.resource == capability::VELERO_BACKUPS => {
                 // The API server keeps 58 characters of a `generateName`.
                 let base = format!("{}.{job}-", record.namespace());
                 Some(vec![format!("{}{VELERO_BACKUPS}{base:.58}*", self.prefix)])

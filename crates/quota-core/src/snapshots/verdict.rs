@@ -88,6 +88,8 @@ pub struct Remedies {
     pub obstacle: Option<Obstacle>,
     /// A count limit that suffices. `None` at a size limit, or if the number of backups grows forever.
     pub limit: Option<i64>,
+    /// At a size limit, the lowest one in bytes that lets the waiting backup start.
+    pub size_limit: Option<i64>,
     /// If every policy had only the rule `keepDaily`, the highest value that fits a count limit. `None` at a size limit.
     pub keep_daily: Option<u32>,
     /// At a size limit, the longest rules that fit, by policy.
@@ -107,8 +109,10 @@ pub enum Obstacle {
     Retention,
     /// A policy never frees quota.
     NoRetention,
-    /// The deleted backups would exceed the allowance of the recycle bin, or too few measured ones may be deleted.
+    /// The deleted backups would exceed the allowance of the recycle bin, or too few may be deleted.
     Deletion,
+    /// Some charges are estimates, so the effect of a deletion is unknown.
+    Unmeasured,
     /// The recycle bin already exceeds its allowance.
     Bin,
     /// Only a user can tell whether the remaining backups that no policy manages are still needed.
@@ -158,11 +162,11 @@ impl Outlook {
         });
 
         let exceeded = self.exceeded(present, Counted::All);
-        if exceeded
+        let sizes = exceeded
             .iter()
-            .any(|(dimension, _)| *dimension == Dimension::Size)
-        {
-            return Verdict::Act(self.at_size_limit(present));
+            .filter(|(dimension, _)| *dimension == Dimension::Size);
+        if let Some(needed) = sizes.map(|(_, needed)| *needed).max() {
+            return Verdict::Act(self.at_size_limit(present, needed));
         }
         if !exceeded.is_empty() {
             return Verdict::Act(self.at_count_limit());
@@ -227,7 +231,7 @@ impl Outlook {
         Some((rules(count), measured(pruned(rules(count)))?))
     }
 
-    fn at_size_limit(&self, present: Plan) -> Remedies {
+    fn at_size_limit(&self, present: Plan, needed: i64) -> Remedies {
         let (retention, pruned) = self.shorter_retention(present).unwrap_or_default();
         let purged = self.enough(self.purgeable.iter().collect(), |backups| {
             present.purging(charges(backups.iter().copied()))
@@ -239,6 +243,11 @@ impl Outlook {
 
         let older: Vec<_> = self.sources.iter().flat_map(Source::dispensable).collect();
         let newest_only = self.removing(present, &older);
+        let mut all = self
+            .sources
+            .iter()
+            .flat_map(|source| &source.backups)
+            .chain(&self.purgeable);
         let fits_without_bin = |plan| self.fits(plan, Counted::WithoutBin);
         let obstacle = if fits_without_bin(present) && fits_without_bin(newest_only) {
             Some(Obstacle::Bin)
@@ -246,6 +255,8 @@ impl Outlook {
             Some(Obstacle::Shared)
         } else if pruned.len() + purged.len() + snapshots.len() > 0 {
             None
+        } else if all.any(|backup| !backup.is_measured) {
+            Some(Obstacle::Unmeasured)
         } else if self.unmanaged.count > 0 && self.fits(newest_only.purging(self.unmanaged), Counted::All) {
             Some(Obstacle::Unmanaged)
         } else {
@@ -253,6 +264,7 @@ impl Outlook {
         };
         Remedies {
             obstacle,
+            size_limit: Some(needed),
             retention,
             pruned: pruned.iter().map(|backup| backup.completed.ended_at).collect(),
             purged,

@@ -148,3 +148,10 @@ fn sizes_in_messages_are_rounded_to_a_readable_unit() {
         assert_eq!(holdfast_quota_core::amount::rounded_bytes(amount), text);
     }
 }
+
+#[test]
+fn sufficient_limit_is_rounded_up() {
+    let amounts = [1, 101, (10 << 20) + 1, 12 << 30, (3 << 30) + 1];
+    let limits = amounts.map(holdfast_quota_core::amount::sufficient_bytes);
+    assert_eq!(limits, ["1", "101", "11Mi", "12Gi", "3073Mi"]);
+}

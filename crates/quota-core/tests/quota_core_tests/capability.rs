@@ -16,8 +16,12 @@ fn each_cozystack_strategy_has_one_row() {
 }
 
 #[test]
-fn bucket_driver_deletes_its_data() {
-    assert!(effective(&strategy("Bucket"), None).capabilities.deletes_data);
+fn table_follows_cozystack_1_8() {
+    for kind in ["Kubernetes", "MariaDB", "Snapshot"] {
+        assert!(capabilities(kind).deletes_data, "{kind}");
+    }
+    assert!(capabilities("MariaDB").prunes_after_backup);
+    assert_eq!(known(&strategy("Bucket")), None);
 }
 
 #[test]

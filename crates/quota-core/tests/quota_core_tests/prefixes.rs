@@ -103,7 +103,7 @@ impl Store {
                 s3,
                 vec![format!("{dir}/{name}/rs0/dump"), format!("{dir}/{name}.pbm.json")],
             ),
-            "Velero" => (
+            "Velero" | "Kubernetes" | "NextDriver" => (
                 Some(format!("velero://cozy-velero/{name}-x7k2p")),
                 vec![
                     format!("velero/backups/{name}-x7k2p/backup.tar.gz"),
@@ -149,7 +149,7 @@ impl Store {
     fn abandon(&mut self, kind: &str, end: RunEnd) {
         let name = self.upload(NS, kind).name;
         // Cozystack prepends the namespace to the name of a Velero backup.
-        let job = if kind == "Velero" {
+        let job = if ["Velero", "Kubernetes"].contains(&kind) {
             self.now.to_string()
         } else {
             name
@@ -218,6 +218,54 @@ fn every_driver_is_charged_its_stored_bytes_until_they_are_deleted() {
         store.list_twice();
         assert_eq!(usage(&store.ledger), (0, 0, 0), "{kind}");
         assert_eq!(store.ledger.usage(OTHER).used_size(), 8 * MI, "{kind}");
+    }
+}
+
+#[test]
+fn backup_with_a_velero_uri_is_measured_and_freed_whatever_its_kind() {
+    for kind in ["Kubernetes", "NextDriver"] {
+        let mut store = Store::new();
+        let mut fact = store.back_up(NS, kind);
+        store.list();
+        // A late report of the uploads is no second charge.
+        fact.size_bytes = Some(8 * MI);
+        observe(&mut store.ledger, &fact, store.now);
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{kind}");
+
+        let deleted = delete(&mut store.ledger, &fact, store.now);
+        assert_eq!(deleted.reason, Reason::DeletionRequested, "{kind}");
+        store.list_twice();
+        assert_eq!(store.ledger.usage(NS).used_count(), 1, "{kind}");
+        store.objects.clear();
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (0, 0, 0), "{kind}");
+    }
+}
+
+#[test]
+fn abandoned_run_of_the_kubernetes_driver_is_charged_until_its_data_is_deleted() {
+    let mut store = Store::new();
+    store.abandon("Kubernetes", RunEnd::Completed);
+    store.list_twice();
+    let usage = store.ledger.usage(NS);
+    assert_eq!((usage.used_size(), usage.used_count()), (8 * MI, 1));
+    store.objects.clear();
+    store.list_twice();
+    assert_eq!(store.ledger.usage(NS).used_count(), 0);
+}
+
+#[test]
+fn backup_without_an_artifact_is_freed_with_its_object_only_if_it_is_a_local_snapshot() {
+    for (kind, count) in [("Snapshot", 0), ("Altinity", 1), ("Job", 1), ("Tape", 1)] {
+        let mut store = Store::new();
+        let fact = store.back_up(NS, kind);
+        assert_eq!(store.ledger.usage(NS).used_count(), 1, "{kind}");
+        delete(&mut store.ledger, &fact, store.now);
+        assert_eq!(store.ledger.usage(NS).used_count(), count, "{kind}");
+
+        store.abandon(kind, RunEnd::Failed);
+        store.abandon(kind, RunEnd::Completed);
+        assert_eq!(store.ledger.usage(NS).used_count(), 3 * count, "{kind}");
     }
 }
 

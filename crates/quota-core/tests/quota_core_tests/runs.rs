@@ -305,7 +305,7 @@ fn backup_of_recreated_job_does_not_cover_earlier_run_unless_the_driver_resumes_
 }
 
 #[test]
-fn started_run_is_charged_after_job_deletion_with_every_driver() {
+fn started_run_is_charged_after_job_deletion_with_every_driver_that_writes_to_a_bucket() {
     for row in KNOWN_DRIVERS {
         let mut ledger = Ledger::default();
         seen(&mut ledger, &run("r", row.kind), 0);
@@ -313,7 +313,8 @@ fn started_run_is_charged_after_job_deletion_with_every_driver() {
         assert_eq!(in_flight(&ledger), 1, "{}", row.kind);
         let changes = overdue(&ledger, ledger.get("job-r").unwrap(), t(86_400));
         apply(&mut ledger, changes);
-        assert_eq!(usage(&ledger), (0, 0, 1), "{}", row.kind);
+        let count = i64::from(row.kind != "Snapshot");
+        assert_eq!(usage(&ledger), (0, 0, count), "{}", row.kind);
     }
 }
 

@@ -123,6 +123,11 @@ pub(super) async fn has_no_driver_object(ctx: &QuotaContext, run: &Record) -> Re
         return Ok(false);
     };
 
+    // A local snapshot is deleted with its BackupJob, and when that fails.
+    if run.subject.strategy().is_some_and(capability::is_local) {
+        return Ok(true);
+    }
+
     let Resource {
         group,
         version,

@@ -18,7 +18,7 @@ use holdfast_api::{Backup, names};
 use holdfast_core::reasons::Reason;
 use holdfast_quota_core::transitions::{self, BackupFact};
 use holdfast_quota_core::{Change, Ledger, Location, Record, RemoveReason, State};
-use holdfast_quota_core::{capability, driver, identity, runs};
+use holdfast_quota_core::{driver, identity, runs};
 use holdfast_runtime::Error;
 use holdfast_runtime::events::reference_of_kind;
 use holdfast_runtime::queue::Next;
@@ -212,15 +212,11 @@ fn due_changes(ctx: &QuotaContext, ledger: &Ledger, record: &Record, now: jiff::
     }
 }
 
-/// Names of the Velero records at a location.
+/// Names of the records at a location.
 #[must_use]
 pub fn at_location(ledger: &Ledger, at: &Location) -> Vec<Arc<str>> {
-    let velero = holdfast_quota_core::StrategyKind {
-        group: names::STRATEGY_GROUP.to_owned(),
-        kind: capability::VELERO.to_owned(),
-    };
     ledger
-        .at(&velero, at)
+        .all_at(at)
         .map(|record| record.name.as_str().into())
         .collect()
 }

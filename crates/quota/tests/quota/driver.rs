@@ -50,10 +50,14 @@ async fn create(api: &Api<DynamicObject>, kind: &str, name: &str, spec: Value) {
 
 /// Creates a Velero Backup and the corresponding Cozystack Backup.
 async fn backed_up(tenant: &Tenant, name: &str) {
+    backed_up_by(tenant, "Velero", name).await;
+}
+
+async fn backed_up_by(tenant: &Tenant, kind: &str, name: &str) {
     create(&velero(tenant, "Backup", "backups"), "Backup", name, json!({})).await;
     let spec = json!({
         "applicationRef": { "kind": "VMInstance", "name": "web" },
-        "strategyRef": { "apiGroup": names::STRATEGY_GROUP, "kind": "Velero", "name": "any" },
+        "strategyRef": { "apiGroup": names::STRATEGY_GROUP, "kind": kind, "name": "any" },
         "driverMetadata": {
             "velero.io/backup-name": name, "velero.io/backup-namespace": tenant.namespace(),
         },
@@ -164,6 +168,26 @@ async fn data_uploads_are_charged_until_velero_expires_the_backup() {
         ])
         .await;
     tenant.until_used("5Mi", "1").await;
+    tenant.end().await;
+}
+
+#[tokio::test]
+#[ignore = "needs control-plane"]
+async fn velero_frees_the_quota_of_any_driver_that_stores_through_it() {
+    let tenant = Tenant::new("through-velero").await;
+    tenant.quota().await;
+    for (kind, name) in [("Kubernetes", "cluster"), ("NextDriver", "next")] {
+        backed_up_by(&tenant, kind, name).await;
+        tenant.until_used("0", "1").await;
+        deleted(&tenant, name).await;
+        processed(&tenant, name, json!([])).await;
+        let backups = velero(&tenant, "Backup", "backups");
+        backups
+            .delete(name, &DeleteParams::default())
+            .await
+            .expect("deleted");
+        tenant.until_used("0", "0").await;
+    }
     tenant.end().await;
 }
 

@@ -17,7 +17,7 @@ use crate::sh::{available, cmd, run, run_streaming, which};
 use crate::{conda, go, packages, paths};
 
 /// Supported Kubernetes minor versions, newest first.
-pub const MINORS: [&str; 6] = ["1.37", "1.36", "1.35", "1.34", "1.33", "1.32"];
+pub const MINORS: [&str; 7] = ["1.38", "1.37", "1.36", "1.35", "1.34", "1.33", "1.32"];
 /// The default minor version: the newest one that conda-forge provides prebuilt.
 pub const DEFAULT_MINOR: &str = "1.34";
 

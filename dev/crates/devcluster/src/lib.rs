@@ -103,7 +103,7 @@ pub struct Args {
 enum Action {
     /// Start the cluster unless it is already running.
     Up {
-        /// Kubernetes minor version, from 1.32 to 1.37. Defaults to 1.34.
+        /// Kubernetes minor version, from 1.32 to 1.38. Defaults to 1.34.
         #[arg(long)]
         kubernetes: Option<String>,
         /// Only the control plane: no node, no pods.

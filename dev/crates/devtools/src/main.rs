@@ -4,6 +4,7 @@
 mod addons;
 mod bench;
 mod chart;
+mod compare_kopiur;
 mod demo;
 mod docs;
 mod drill;
@@ -24,6 +25,8 @@ use xtask::deploy;
 enum Command {
     /// Run benchmarks and check them against dev/bench-limits.json.
     Bench(bench::Args),
+    /// Compare the schemas with a directory of Kopiur's CRDs.
+    CompareKopiur(compare_kopiur::Args),
     /// Build the documentation site.
     Docs,
     /// Rehearse disaster recovery, a migration, an upgrade, faults, or backups on file servers.
@@ -42,6 +45,7 @@ enum Command {
 fn main() -> ExitCode {
     xtask::exit_code(match Command::parse() {
         Command::Bench(args) => bench::run(&args),
+        Command::CompareKopiur(args) => compare_kopiur::run(&args),
         Command::Demo(args) => demo::run(&args),
         Command::Docs => paths::workspace().and_then(|workspace| docs::run(&workspace)),
         Command::Drill(drill) => drill::run(&drill),

@@ -18,10 +18,14 @@ use std::process::ExitCode;
 use holdfast_devcluster::{self as cluster, cargo, image, paths, progress, sh};
 
 /// Name and summary of the commands that xtask passes on to devtools without parsing them.
-pub const DEVTOOLS_COMMANDS: [(&str, &str); 4] = [
+pub const DEVTOOLS_COMMANDS: [(&str, &str); 5] = [
     (
         "bench",
         "Run benchmarks and check them against dev/bench-limits.json",
+    ),
+    (
+        "compare-kopiur",
+        "Compare the schemas with a directory of Kopiur's CRDs",
     ),
     ("docs", "Build the documentation site"),
     (

@@ -50,6 +50,11 @@ pub fn all(validator: Validator) -> Vec<Case> {
         cases.push(Case::new(kind, base.clone(), None));
         let fields = definitions(kind).0.iter();
         cases.extend(fields.map(|field| unsupported_field(&table, kind, field)));
+        for field in unsupported::ignored(kind) {
+            let mut case = unsupported_field(&table, kind, field);
+            case.error.take_if(|_| validator == Validator::Operator);
+            cases.push(case);
+        }
     }
     for group in &table.groups {
         let mut lists = vec![(&group.valid, false), (&group.invalid, true)];

@@ -46,6 +46,28 @@ backends:
   webDav: &webDav {url: "https://nas:5006/a", auth: {secretRef: {name: keys}}}
 
 groups:
+  # Cache sizes
+  - kinds: [Repository, ClusterRepository]
+    valid:
+      - [moverDefaults.cache, {contentCacheSize: {percent: 60}, metadataCacheSize: {size: 1Gi}}]
+    invalidInOperator:
+      - [moverDefaults.cache.contentCacheSize, 1Ki]
+      - [maintenance.mover.cache.contentCacheSize, 1Ki]
+  - kinds: [SnapshotPolicy, Restore, Maintenance]
+    valid:
+      - [mover.cache, {contentCacheSize: {size: 500M}, metadataCacheSize: {percent: 15}}]
+    invalid:
+      - [mover.cache.contentCacheSize, lots]
+      - [mover.cache.contentCacheSize, {size: 1 GB}]
+      - [mover.cache.contentCacheSize, {percent: 101}]
+    invalidInServer:
+      - [mover.cache.contentCacheSize, {percent: 10, size: 1Gi}]
+    invalidInOperator:
+      - [mover.cache.contentCacheSize, 512]
+      - [mover.cache.contentCacheSize, {sise: 1Gi}]
+      - [mover.cache.contentCacheSize, {size: 1Ki}]
+      - [mover.cache, {metadataCacheSize: 1Gi, metadataCacheSizeMb: 1}, set only metadataCacheSizeMb]
+
   # Repositories
   - kinds: [ClusterRepository]
     valid:
@@ -93,13 +115,9 @@ groups:
       - [maintenance.mover.podLabels, {job-name: x}]
       - [maintenance.mover.podAnnotations, {job-name: x}]
       - [maintenance.mover.cache.capacity, large]
-      - [maintenance.mover.cache.contentCacheSize, 1Ki]
-      - [maintenance.mover.cache, {metadataCacheSize: 1Gi, metadataCacheSizeMb: 1}, set only metadataCacheSizeMb]
       - [moverDefaults.podLabels, {job-name: x}]
       - [moverDefaults.podAnnotations, {batch.kubernetes.io/job-index: "1"}]
       - [moverDefaults.cache.capacity, large]
-      - [moverDefaults.cache.contentCacheSize, 1Ki]
-      - [moverDefaults.cache, {metadataCacheSize: 1Gi, metadataCacheSizeMb: 1}, set only metadataCacheSizeMb]
       - [moverDefaults.sourceColocation.mode, Required, use Auto]
       - [moverDefaults.securityContext, {runAsUser: 0}]
       - [moverDefaults.securityContext, {runAsGroup: 0}]
@@ -218,8 +236,6 @@ groups:
   - kinds: [SnapshotPolicy, Restore, Maintenance]
     invalid:
       - [mover.cache.capacity, large]
-      - [mover.cache.contentCacheSize, 1Ki]
-      - [mover.cache, {metadataCacheSize: 1Gi, metadataCacheSizeMb: 1}, set only metadataCacheSizeMb]
   - kinds: [SnapshotPolicy, Restore]
     valid:
       - [mover, {privilegedMode: true}]

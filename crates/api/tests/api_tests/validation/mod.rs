@@ -4,6 +4,7 @@ mod cases;
 
 use holdfast_api::RepositorySpec;
 use holdfast_api::backend::Backend;
+use holdfast_api::mover::MoverDefaults;
 use holdfast_api::repository::Engine;
 use holdfast_api::validate::{self, Violation, snapshot};
 use serde_json::{Value, from_value, json};
@@ -65,6 +66,33 @@ fn cache_size_can_have_a_fraction() {
         (cache.content_mib(), cache.metadata_mib()),
         (Some(1536), Some(1908))
     );
+}
+
+#[test]
+fn cache_size_in_kopiurs_form_overrides_every_notation_and_inherits_the_capacity() {
+    let settings = |cache: &Value| -> MoverDefaults { from_value(json!({ "cache": cache })).unwrap() };
+    for (own, expected) in [
+        (json!({ "size": "1.5Gi" }), 1536),
+        (json!({ "size": "2097152" }), 2),
+        (json!({ "percent": 25 }), 2560),
+        (json!("64Mi"), 64),
+    ] {
+        for mut default in [
+            json!({ "contentCacheSizeMb": 7 }),
+            json!({ "contentCacheSize": { "percent": 1 } }),
+            json!({ "contentCacheSize": { "size": "7Mi" } }),
+        ] {
+            default["capacity"] = json!("10Gi");
+            let merged = settings(&json!({ "contentCacheSize": own })).over(&settings(&default));
+            assert_eq!(
+                merged.cache.unwrap().content_mib(),
+                Some(expected),
+                "{own} {default}"
+            );
+        }
+    }
+    let without_capacity = settings(&json!({ "metadataCacheSize": { "percent": 25 } }));
+    assert_eq!(without_capacity.cache.unwrap().metadata_mib(), None);
 }
 
 #[test]

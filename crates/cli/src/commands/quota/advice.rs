@@ -7,6 +7,7 @@ use holdfast_api::approval::NOW;
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
 use holdfast_api::names::{LIST_REQUESTED_AT, POLICY_KIND};
 use holdfast_core::command::Command;
+use holdfast_quota_core::capability::VELERO;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
 use holdfast_quota_core::{Ledger, State};
 use kube::ResourceExt as _;
@@ -136,7 +137,9 @@ fn undeclared_drivers(ledger: &Ledger, namespace: &str, stores: &[BackupStore]) 
             && record.location().is_none_or(|at| !at.base_uri.starts_with("s3://"))
     });
 
+    let has_velero = stores.iter().any(|store| declares(store, VELERO));
     let kinds: BTreeSet<_> = unlisted
+        .filter(|record| !(has_velero && record.is_in_velero()))
         .filter_map(|record| Some(&record.subject.strategy()?.kind))
         .collect();
     let undeclared = kinds

@@ -133,6 +133,13 @@ fn of_object(
     findings
         .retain(|finding| seen.insert(finding.cause.map_or(finding.reason.clone(), FindingReason::Known)));
 
+    if !object.ignored.is_empty() {
+        let paths: Vec<_> = object.ignored.iter().map(|field| field.path()).collect();
+        let advice: Vec<_> = object.ignored.iter().map(|field| field.message()).collect();
+        let text = format!("Holdfast ignores {}. {}.", paths.join(" and "), advice.join(". "));
+        findings.push(Finding::new(Warning, &name, Reason::InvalidSpec, &text));
+    }
+
     findings
 }
 

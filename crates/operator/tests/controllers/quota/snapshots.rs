@@ -390,7 +390,8 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
     assert_eq!(cluster.request("a").await, "QuotaExceeded");
     let message = cluster.message("a");
     assert!(
-        message.contains("Deleting older backups may not help"),
+        message.contains("No deletion is certain to make room")
+            && message.contains("raise the limit to 101, plus"),
         "{message}"
     );
 
@@ -410,6 +411,52 @@ async fn backup_that_waits_for_the_recycle_bin_names_it_with_the_date_and_who_ca
         assert!(message.contains(part), "{part}: {message}");
     }
     assert!(!message.contains("kubectl delete"), "{message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_at_a_size_limit_has_the_charges_measured_and_then_gets_a_command_and_a_limit() {
+    let mut cluster = Cluster::new(2, json!({ QUOTA_SIZE: "250" })).await;
+    cluster.keep = 9;
+    cluster.scan(&[(0, 10), (1, 10)]).await;
+    for name in ["s2", "s3"] {
+        assert_eq!(cluster.request(name).await, "Running");
+        cluster.succeed(name).await;
+        let server = &cluster.fixture.server;
+        server.edit(&snapshot_path(name), |s| {
+            s["status"]["stats"]["bytesNew"] = json!(100)
+        });
+        cluster.used().await;
+    }
+    assert_eq!(cluster.used().await, (220, 4));
+
+    // The last scan is newer than the waiting Snapshot, but older than the unmeasured backups.
+    let server = &cluster.fixture.server;
+    server.edit(&repository_path(), |r| {
+        r["status"]["catalog"] = json!({ "lastRefreshAt": ago(30) })
+    });
+    cluster.limit(json!({ QUOTA_SIZE: "150" })).await;
+    cluster.fixture.run("a");
+    server.set_created(&snapshot_path("a"), ago(40));
+    server.set_created("/api/v1/namespaces/backup/persistentvolumeclaims/data", ago(120));
+    cluster.fixture.policy(cluster.keep, 1);
+    assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
+    let message = cluster.message("a");
+    assert!(message.contains("Holdfast is measuring the backups"), "{message}");
+    assert!(message.contains("raise the limit to 221, plus"), "{message}");
+    assert!(server.get(&repository_path()).unwrap()["status"]["catalog"]["scanDue"].is_object());
+
+    cluster.scan(&[(0, 10), (1, 10), (2, 100), (3, 100)]).await;
+    assert_eq!(cluster.used().await, (220, 4));
+    assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
+    let message = cluster.message("a");
+    for part in ["protect --keep latest=1", "That prunes 3 backups", "to 221, plus"] {
+        assert!(message.contains(part), "{part}: {message}");
+    }
+
+    cluster.limit(json!({ QUOTA_SIZE: "220" })).await;
+    assert_eq!(cluster.reconcile("a").await, "QuotaExceeded");
+    cluster.limit(json!({ QUOTA_SIZE: "221" })).await;
+    assert_eq!(cluster.reconcile("a").await, "Running");
 }
 
 #[tokio::test(start_paused = true)]

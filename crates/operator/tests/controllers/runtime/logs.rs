@@ -103,6 +103,7 @@ async fn held_deletion_can_be_followed_until_its_data_is_deleted() {
         r#"audit action="deletion" user="unknown" namespace="backup""#,
         "delete Job finished",
     ]);
+    log.assert_has(&["why_unknown=AuditDisabled"]);
     log.assert_has(&["object=backup/nas condition=MassDeletionHeld status=False"]);
 }
 

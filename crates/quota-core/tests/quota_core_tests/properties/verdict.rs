@@ -466,6 +466,7 @@ fn follow_verdict(scenario: &Scenario) -> &'static str {
                 Obstacle::Retention | Obstacle::NoRetention => "retention",
                 Obstacle::Deletion | Obstacle::Bin => "recycle bin",
                 Obstacle::Unmanaged => "unmanaged backups",
+                Obstacle::Unmeasured => panic!("a count needs no measurement"),
                 Obstacle::Shared => panic!("the namespace shares no limit"),
             }
         }

@@ -14,6 +14,9 @@ pub fn page() -> Generated {
 The [quota](quota-accounting.md) knows these kinds in `strategy.backups.cozystack.io`. Other kinds have neither
 [capability](quota-accounting.md#driver-capabilities) unless they declare it, and a deadline of 24 hours.
 
+Altinity and MongoDB do delete the data of an application that sets `backup.useSystemBucket`. For a VMInstance, the Snapshot
+driver creates a VirtualMachineSnapshot.
+
 | Kind | Deletes data | Prunes after a backup | Run deadline | Driver object |
 |---|---|---|---|---|
 ",

@@ -88,7 +88,12 @@ fn policies_use_the_names_of_the_source() -> Result<()> {
 #[ignore = "needs helm"]
 fn quota_webhook_fails_closed_and_never_sees_restores_or_deletions() -> Result<()> {
     let objects = chart()?.render(&["quota.enforcement=true", "deletions.audit=false"])?;
-    let webhooks = &of_kind(&objects, "ValidatingWebhookConfiguration")[0]["webhooks"];
+    let configuration = &of_kind(&objects, "ValidatingWebhookConfiguration")[0];
+    assert_eq!(
+        configuration["metadata"]["annotations"]["admissions.enforcer/disabled"], "true",
+        "AKS would edit the selectors"
+    );
+    let webhooks = &configuration["webhooks"];
     assert_eq!(webhooks[0]["failurePolicy"], "Fail");
     for webhook in webhooks.as_array().context("no webhooks")? {
         assert_eq!(webhook["clientConfig"]["service"]["port"], 9443);

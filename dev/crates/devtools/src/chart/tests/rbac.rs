@@ -18,6 +18,32 @@ fn permissions_are_minimal() -> Result<()> {
 
 #[test]
 #[ignore = "needs helm"]
+fn operator_and_accountant_can_read_every_known_strategy() -> Result<()> {
+    let objects = chart()?.render(&[])?;
+    let rules = objects
+        .iter()
+        .filter_map(|role| role["rules"].as_array())
+        .flatten();
+    let rules: Vec<_> = rules
+        .filter(|rule| rule["apiGroups"] == json!([names::STRATEGY_GROUP]))
+        .collect();
+    assert_eq!(rules.len(), 2);
+    for driver in holdfast_quota_core::capability::KNOWN_DRIVERS {
+        // The plural of Altinity changes its last letter.
+        let stem = format!("\"{}", driver.kind.to_lowercase().trim_end_matches('y'));
+        assert!(
+            rules
+                .iter()
+                .all(|rule| rule["resources"].to_string().contains(&stem)),
+            "{}",
+            driver.kind
+        );
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn notification_job_reads_no_secrets_and_writes_only_its_state() -> Result<()> {
     let mut objects = chart()?.render(&["notifications.secretName=urls"])?;
     objects.retain(|object| object["metadata"]["name"] == "holdfast-notify");

@@ -1,6 +1,6 @@
 //! Tests that the operator learns who deletes backups from a real API server (`docs/design/deletion.md#who-deleted`).
 //!
-//! The scenarios run alone, because the operator disables its webhook while the machine is overloaded.
+//! The scenarios run alone, because the operator disables its webhook while that is slow or unreachable.
 
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::conditions;
@@ -8,8 +8,9 @@ use holdfast_api::names::{self, OPERATOR_NAMESPACE};
 use holdfast_e2e::kill::{self, Leader, Leaders};
 use holdfast_e2e::scenario::{DATA_PVC, REPOSITORY, approve_command, remove_namespace, suffix};
 use holdfast_e2e::seed::{Location, Member};
-use holdfast_e2e::{Lab, Scenario, TIMEOUT, eventually, tier};
+use holdfast_e2e::{Lab, Scenario, TIMEOUT, eventually, objects, tier};
 use serde_json::json;
+use std::time::{Duration, Instant};
 
 use crate::cli::User;
 use crate::deletion::namespace_cascade::tenant;
@@ -41,12 +42,19 @@ async fn leader(lab: &Lab) -> Result<Leader> {
     Leaders::start(lab).other_than(None).await
 }
 
+async fn operator_log(scenario: &Scenario) -> Result<String> {
+    let selector = "app.kubernetes.io/component=operator";
+    scenario
+        .shell(&format!(
+            "kubectl -n {OPERATOR_NAMESPACE} logs -l {selector} --tail=-1"
+        ))
+        .await
+}
+
 /// Waits until the operator has logged `count` audit lines about the namespace that have each of the parts.
 async fn expect_lines(scenario: &Scenario, count: usize, parts: &[&str]) -> Result<()> {
-    let logs =
-        format!("kubectl -n {OPERATOR_NAMESPACE} logs -l app.kubernetes.io/component=operator --tail=-1");
     eventually(&format!("{count} audit lines with {parts:?}"), || async {
-        let text = scenario.shell(&logs).await?;
+        let text = operator_log(scenario).await?;
         let mut lines: Vec<_> = text.lines().filter(|line| line.contains(" audit ")).collect();
         lines.retain(|line| line.contains(&scenario.namespace));
         let matching = lines
@@ -181,6 +189,7 @@ async fn wave_names_each_user_and_its_approver_but_no_impostor() -> Result<()> {
         "alice deleted 2 Snapshots at",
         "bob deleted 2 Snapshots at",
         "An unknown user deleted 1 Snapshot at",
+        "when several users asked for that",
     ] {
         ensure!(held.message.contains(part), "{}", held.message);
         user.expect("deletions", 0, part).await?;
@@ -199,6 +208,12 @@ async fn wave_names_each_user_and_its_approver_but_no_impostor() -> Result<()> {
     scenario.left(&[&wave[0].name, &spared.name]).await?;
 
     let (pvc, backup) = (&*format!(r#"pvc="{DATA_PVC}""#), r#"backup=""#);
+    expect_lines(
+        &scenario,
+        1,
+        &[r#"action="hold""#, "backup_time=20", "why_unknown=SeveralUsers"],
+    )
+    .await?;
     expect_lines(&scenario, 5, &[r#"action="hold""#, pvc, backup]).await?;
     expect_lines(&scenario, 1, &[r#"action="undeletion" user="bob""#, pvc, backup]).await?;
     expect_lines(&scenario, 4, &[r#"action="approval" user="carol""#, pvc, backup]).await?;
@@ -341,14 +356,115 @@ async fn wave_is_held_while_the_port_of_the_webhook_drops_packets() -> Result<()
     scenario.shell(&rule("--delete")).await?;
     result?;
     assert_eq!(scenario.count().await?, 100);
+    user.expect(
+        "deletions",
+        0,
+        "while Holdfast's audit webhook received no requests",
+    )
+    .await?;
 
     lab.records_users(TIMEOUT).await?;
+    eventually("the log to have the gap", || async {
+        let log = operator_log(&scenario).await?;
+        let (_, later) = log
+            .split_once(r#"action="gap" cause="the API server does not reach"#)
+            .context("no gap")?;
+        ensure!(later.contains(r#"action="gap-end""#), "the gap has no end");
+        Ok(())
+    })
+    .await?;
     ensure!(
         !scenario
             .kubectl(&format!("get {CONFIGURATION} -o yaml"))
             .await?
             .contains("TCP port")
     );
+    kill::operator_environment(&lab, &timers).await?;
+    scenario.end().await
+}
+
+/// Delays every write and dry run by 500 ms, with a mutating webhook that hangs up after that time. Those run before the
+/// validating ones. Returns the webhook's configuration.
+async fn slow_down_the_api_server(scenario: &Scenario) -> Result<String> {
+    let name = &scenario.namespace;
+    let job = objects::shell_job(
+        name,
+        "slow",
+        "busybox:1.37",
+        &[],
+        "exec nc -ll -p 8443 -e /bin/sleep 0.5",
+    );
+    let metadata = json!({ "name": "slow", "namespace": name, "labels": { "app": "slow" } });
+    let mut spec = job["spec"]["template"]["spec"].clone();
+    spec["terminationGracePeriodSeconds"] = json!(0);
+    scenario
+        .lab
+        .create(json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec }))
+        .await?;
+    scenario
+        .kubectl("wait pod/slow --for=condition=Ready --timeout=2m")
+        .await?;
+    scenario
+        .kubectl("expose pod slow --port=443 --target-port=8443")
+        .await?;
+
+    scenario.lab.create(json!({
+        "apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration",
+        "metadata": { "name": name },
+        "webhooks": [{
+            "name": "slow.example.org", "clientConfig": { "service": { "name": "slow", "namespace": name } },
+            "failurePolicy": "Ignore", "timeoutSeconds": 2, "admissionReviewVersions": ["v1"], "sideEffects": "None",
+            "rules": [{ "apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*/*"] }],
+        }],
+    }))
+    .await?;
+    Ok(format!("mutatingwebhookconfiguration/{name}"))
+}
+
+/// Only 20 of these deletions fit into a quiet window, so the wave is also held only if slow requests extend that window.
+#[tokio::test]
+#[ignore = "slow, needs cluster"]
+async fn wave_is_held_and_names_its_user_while_the_api_server_is_slow() -> Result<()> {
+    let lab = Lab::for_test().await?;
+    let timers =
+        kill::operator_environment(&lab, &tier::TIMER_VARIABLES.map(|name| (name.to_owned(), None))).await?;
+    let scenario = Scenario::with_repository(&lab, "audit-slow", Some(50)).await?;
+    let (_, members) = scenario.seeded("nightly", "Retain", 300).await?;
+    add_users(&scenario).await?;
+
+    let configuration = slow_down_the_api_server(&scenario).await?;
+    let result = async {
+        // Lets several probes meet the delay.
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        let start = Instant::now();
+        for some in members.chunks(50) {
+            delete_as(&scenario, "alice", some).await?;
+        }
+        ensure!(
+            start.elapsed() >= Duration::from_millis(500) * 300,
+            "the requests were not delayed"
+        );
+        scenario.held(&members).await?;
+        scenario
+            .repository_condition(conditions::MASS_DELETION_HELD, |c| c.message.contains("300 held"))
+            .await
+    }
+    .await;
+    scenario.kubectl(&format!("delete {configuration}")).await?;
+    let held = result?;
+
+    ensure!(
+        held.message.contains("alice deleted 300 Snapshots"),
+        "{}",
+        held.message
+    );
+    expect_lines(
+        &scenario,
+        300,
+        &[r#"action="hold" user="alice""#, "backup_time=20"],
+    )
+    .await?;
+    assert_eq!(scenario.count().await?, 300);
     kill::operator_environment(&lab, &timers).await?;
     scenario.end().await
 }
