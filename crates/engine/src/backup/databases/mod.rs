@@ -30,6 +30,8 @@ use std::time::{Duration, SystemTime};
 
 /// The header of a write-ahead log changes whenever SQLite begins to overwrite the log.
 pub(crate) const WAL_HEADER_BYTES: u64 = 32;
+/// Follows the header of the first page.
+const LMDB_MAGIC: u32 = 0xBEEF_C0DE;
 /// The most files whose contents are compared.
 const MAX_CHECKSUMS: usize = 64;
 /// The most bytes that are read for their checksums, both before and after the backup.
@@ -92,10 +94,11 @@ impl<'a> Watch<'a> {
             .map(|file| file.path)
     }
 
-    /// Those that have a write-ahead log, or have changed. Reading the start of every other file would take too long.
-    pub(crate) fn sqlite_databases(&self) -> impl Iterator<Item = &Path> {
+    /// The databases in one file that have a write-ahead log, or have changed. Reading the start of every other file would take too long.
+    pub(crate) fn single_files(&self) -> impl Iterator<Item = &Path> {
         let is_database = |file: &&WatchedFile<'_>| {
-            file.had_wal() || (self.changed.contains_key(file.path) && is_sqlite(file.path))
+            file.had_wal()
+                || (self.changed.contains_key(file.path) && (is_sqlite(file.path) || is_lmdb(file.path)))
         };
         self.files.values().filter(is_database).map(|file| file.path)
     }
@@ -148,6 +151,10 @@ pub(crate) fn has_pages(file: &Metadata) -> bool {
 
 fn is_sqlite(path: &Path) -> bool {
     local_start(path).is_some_and(|start| start == SQLITE_HEADER)
+}
+
+fn is_lmdb(path: &Path) -> bool {
+    first_bytes(path, 20).is_ok_and(|start| start.get(16..) == Some(&LMDB_MAGIC.to_ne_bytes()))
 }
 
 pub(crate) fn local_start(path: &Path) -> Start {

@@ -3,7 +3,8 @@
 use super::capture::Role;
 use crate::backup::databases::{WAL_HEADER_BYTES, Watch, is_log_or_manifest};
 use crate::database_logs::{database_name, is_wal};
-use std::ffi::OsStr;
+use crate::restore::Handle;
+use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 
@@ -18,7 +19,7 @@ pub(super) enum Kind {
     /// LevelDB, RocksDB or Redis's AOF.
     Manifest,
     Git,
-    /// A file with its logs. The other parts are directories.
+    /// SQLite, or another database in one file. The other parts are directories.
     Sqlite,
     /// Everything else.
     Rest,
@@ -49,7 +50,7 @@ pub(super) fn recognize(root: &Path, markers: &[PathBuf], watch: &Watch<'_>) -> 
         .iter()
         .filter_map(|marker| marked(marker))
         .chain(manifests);
-    let all = all.chain(watch.sqlite_databases().map(|path| (path, Kind::Sqlite)));
+    let all = all.chain(watch.single_files().map(|path| (path, Kind::Sqlite)));
 
     let mut parts: Vec<_> = all.filter(|(path, _)| path.starts_with(root)).collect();
     parts.sort_unstable();
@@ -61,6 +62,22 @@ pub(super) fn recognize(root: &Path, markers: &[PathBuf], watch: &Watch<'_>) -> 
         .into_iter()
         .map(|(path, kind)| (path.to_owned(), kind))
         .collect()
+}
+
+pub(super) fn subdirectories(parent: &Handle) -> impl Iterator<Item = (OsString, Handle)> {
+    let names = parent.names().unwrap_or_default().into_iter();
+    names.filter_map(|name| Some((name.clone(), parent.directory(name.as_ref()).ok()?)))
+}
+
+/// Whether a directory beside a manifest has tables or logs, which RocksDB can keep apart from it.
+pub(super) fn has_tables(directory: &Handle) -> bool {
+    directory.names().unwrap_or_default().iter().any(|name| {
+        let (number, extension) = name
+            .to_str()
+            .and_then(|name| name.split_once('.'))
+            .unwrap_or_default();
+        number.parse::<u64>().is_ok() && ["log", "sst", "blob"].contains(&extension)
+    })
 }
 
 /// Whether a directory in PostgreSQL's data directory is its own.

@@ -188,13 +188,14 @@ impl<'a> Passes<'a> {
             |earlier| earlier.matches(&found),
         );
 
-        let mut entries = Vec::new();
+        let (mut entries, has_final_files) = (Vec::new(), patch.has_final_files);
         if is_changed || self.is_thorough || !patch.stamp.is_some_and(|earlier| earlier.is_firm) {
             let earlier = patch.listing.as_ref().map(|listing| &listing.names);
             let Ok(listed) = list(handle, earlier) else {
                 return true;
             };
             let names = (reach != Reach::Arrivals
+                && !has_final_files
                 && (is_changed || earlier.is_some() || self.volume.walk.has_gaps))
                 .then(|| {
                     listed
@@ -240,7 +241,8 @@ impl<'a> Passes<'a> {
                 Some(entry) => entry.metadata(),
                 None => handle.child(name).symlink_metadata(),
             };
-            self.entry(handle, &path.join(name), found, slot, reach)
+            (!has_final_files || found.as_ref().is_ok_and(Metadata::is_dir))
+                && self.entry(handle, &path.join(name), found, slot, reach)
         };
         is_changed |= entries
             .par_iter_mut()

@@ -57,6 +57,8 @@ pub(crate) struct Patch {
     /// Whether the last pass found a change in it or below it.
     pub(super) is_busy: bool,
     pub(super) is_final: bool,
+    /// Whether passes leave its files and its listing alone, but not its subdirectories.
+    pub(super) has_final_files: bool,
 }
 
 impl Patch {
@@ -103,6 +105,7 @@ impl Patch {
         self.is_final
             || match names.next().and_then(|name| self.slots.get(name)) {
                 Some(Slot::Directory(patch)) => patch.is_final_at(names.as_path()),
+                _ if self.has_final_files && names.next().is_none() => true,
                 slot => slot.is_some_and(Slot::is_final),
             }
     }
@@ -133,9 +136,9 @@ impl Patch {
             .filter(|(_, slot)| !self.is_final && !slot.is_final())
         {
             match slot {
-                Slot::File(capture) => visit(&path.join(name), capture),
+                Slot::File(capture) if !self.has_final_files => visit(&path.join(name), capture),
                 Slot::Directory(patch) => patch.each_file(&path.join(name), visit),
-                Slot::Earlier | Slot::Absent => {}
+                Slot::File(_) | Slot::Earlier | Slot::Absent => {}
             }
         }
     }

@@ -17,6 +17,7 @@ use holdfast_protocol::metadata::DoubtCause;
 use rayon::prelude::*;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -37,6 +38,8 @@ struct Part<'a> {
     passes: Passes<'a>,
     /// That of the part's directory.
     patch: Patch,
+    /// The subdirectories that belong to the rest of the volume.
+    foreign: BTreeSet<OsString>,
     /// `None` while the part is being followed.
     verdict: Option<Verdict>,
     attempts: usize,
@@ -68,8 +71,20 @@ impl<'a> Part<'a> {
         } else {
             None
         };
+
+        let directory = (kind == Kind::Manifest)
+            .then(|| volume.open(&path).ok())
+            .flatten();
+        let subdirectories = directory.iter().flat_map(parts::subdirectories);
+        let foreign =
+            subdirectories.filter_map(|(name, handle)| (!parts::has_tables(&handle)).then_some(name));
+        let (foreign, mut patch): (BTreeSet<_>, _) = (foreign.collect(), replayed.unwrap_or_default());
+        for name in &foreign {
+            patch.at(name.as_ref()).is_final = true;
+        }
         Self {
-            patch: replayed.unwrap_or_default(),
+            patch,
+            foreign,
             attempts: 0,
             rereadings: 0,
             volume,
@@ -160,24 +175,26 @@ impl<'a> Part<'a> {
 
         let cause = verdict.err().filter(|_| !self.is_sound_as_read());
         let (relative, patch) = (self.volume.relative(&self.path), std::mem::take(&mut self.patch));
-        if kind == Kind::Postgres && patch.stamp.is_none() {
-            // No pass has vouched for an application's files in the data directory, so they belong to the rest.
+        // No pass has vouched for an application's files in the database's directory, so they belong to the rest.
+        if !self.foreign.is_empty() || (kind == Kind::Postgres && patch.stamp.is_none()) {
             let target = root.at(relative);
-            *target = patch;
-            let names = self
+            *target = Patch {
+                has_final_files: kind == Kind::Manifest,
+                stamp: None,
+                ..patch
+            };
+            for (name, _) in self
                 .volume
                 .open(&self.path)
-                .and_then(|data| data.names())
-                .unwrap_or_default();
-            for name in names.iter().filter(|name| parts::is_of_postgres(name)) {
-                if self
-                    .path
-                    .join(name)
-                    .symlink_metadata()
-                    .is_ok_and(|found| found.is_dir())
-                {
-                    target.at(name.as_ref()).is_final = true;
-                }
+                .iter()
+                .flat_map(parts::subdirectories)
+            {
+                let is_own = if kind == Kind::Postgres {
+                    parts::is_of_postgres(&name)
+                } else {
+                    !self.foreign.contains(&name)
+                };
+                target.at(name.as_ref()).is_final = is_own;
             }
         } else {
             freeze(root, relative, kind, patch);

@@ -33,6 +33,7 @@ on_both_engines! {
     logs_that_keep_growing_are_stored_with_their_ends: "slow", "slow, needs kopia";
     pointer_finds_its_files_beside_a_directory_that_never_rests: "slow", "slow, needs kopia";
     constant_moves_lose_no_file_and_cause_no_doubt: "slow", "slow, needs kopia";
+    constant_moves_below_an_idle_database_lose_no_file: "slow", "slow, needs kopia";
     changes_are_stored_with_few_file_descriptors: "slow", "slow, needs kopia";
     volume_that_is_emptied_after_the_walk_is_not_stored_empty: "slow", "slow, needs kopia";
 }
@@ -368,6 +369,16 @@ fn constant_moves_lose_no_file_and_cause_no_doubt(bucket: &Bucket) {
         .map(|file| fs::read_to_string(file.unwrap().path()).unwrap())
         .collect();
     assert_eq!(stored, (0..FILES).map(|number| number.to_string()).collect());
+}
+
+/// A directory that never rests keeps the passes over the database from being quiet.
+fn constant_moves_below_an_idle_database_lose_no_file(bucket: &Bucket) {
+    let root = bucket.fixture.path("source");
+    fs::write(root.join("CURRENT"), "MANIFEST-000004\n").unwrap();
+    add(root.join("MANIFEST-000004"));
+    add(root.join("tmp/file"));
+    let load = || add(root.join("tmp/file"));
+    under_load(load, || constant_moves_lose_no_file_and_cause_no_doubt(bucket));
 }
 
 fn changes_are_stored_with_few_file_descriptors(bucket: &Bucket) {

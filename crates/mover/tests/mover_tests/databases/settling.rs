@@ -19,6 +19,7 @@ on_both_engines! {
     write_to_mapped_memory_is_in_this_backup_and_the_next: "slow", "slow, needs kopia";
     database_that_never_rests_is_doubtful_and_holds_up_nothing_else: "slow, needs sqlite", "slow, needs kopia, sqlite";
     large_database_is_doubtful_and_is_not_read_again: "slow", "slow, needs kopia";
+    lmdb_shares_no_doubt_of_an_unknown_database: "slow", "slow, needs kopia";
     each_doubtful_database_is_named: "needs sqlite", "slow, needs kopia, sqlite";
     database_at_rest_needs_no_scratch_space: "slow, needs root", "slow, needs kopia, root";
     database_that_changes_under_each_reading_needs_scratch_space: "slow, needs root", "slow, needs kopia, root";
@@ -131,6 +132,22 @@ fn large_database_is_doubtful_and_is_not_read_again(bucket: &Bucket) {
     let files = stored.iter().filter(|path| path.is_file());
     let bytes: u64 = files.map(|path| path.metadata().unwrap().len()).sum();
     assert!(bytes < (walk::pack_bytes(bucket) + WRITTEN) as u64, "{bytes}");
+}
+
+fn lmdb_shares_no_doubt_of_an_unknown_database(bucket: &Bucket) {
+    let [read, _] = read_first(bucket);
+    let (image, lmdb) = (table(&read, (2 << 30) + PAGE), read.join("data.mdb"));
+    let mut pages = vec![0; 4 * PAGE as usize];
+    pages[16..20].copy_from_slice(&0xBEEF_C0DE_u32.to_ne_bytes());
+    fs::write(&lmdb, pages).unwrap();
+
+    let run = back_up(bucket, || {
+        [&image, &lmdb].into_iter().for_each(|path| write_page(path, 2))
+    });
+    assert_eq!(
+        causes(bucket, &run),
+        [format!("{}: TooLarge", name(bucket, &image))]
+    );
 }
 
 fn each_doubtful_database_is_named(bucket: &Bucket) {
