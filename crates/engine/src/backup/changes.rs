@@ -1,13 +1,14 @@
 //! Finds the files that may have changed since the previous backup although they kept their size and modification time
 //! (`docs/design/engines.md#changed-files`).
 
+use super::renames::{Digests, Renames};
+use super::sample::PAGE;
 use super::survey::dense_size;
 use crate::SnapshotInfo;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::Metadata;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -17,7 +18,7 @@ pub(super) const TAG_CHANGES: &str = "holdfast-changes";
 const MAX_FILES: usize = 50_000;
 /// Up to this total size, files with a new ctime are compared with the previous backup even if they are the whole volume.
 const SMALL_BYTES: u64 = 256 << 20;
-/// Up to this number, such files are compared whatever their size, unless the volume's root has a new ctime too.
+/// Up to this number, such files are compared whatever their size.
 const FEW_FILES: usize = 100;
 
 /// What a backup tells the next one.
@@ -26,8 +27,8 @@ const FEW_FILES: usize = 100;
 pub(crate) struct Record {
     /// The earliest ctime of a change that the backup's scan has not seen.
     pub(super) since: Timestamp,
-    /// A digest of the paths and inodes of all directories.
-    directories: u64,
+    #[serde(flatten)]
+    digests: Digests,
     /// When a backup last read every file.
     pub(super) read_all: Timestamp,
     /// Whether a backup has skipped a comparison since then.
@@ -88,12 +89,9 @@ pub(crate) struct Changes {
     /// The files with a new ctime, among the `total` that an engine might skip.
     pub(crate) touched: Files,
     total: usize,
-    /// A rename gives a directory and its new parent a new ctime, but not the files in it.
-    maybe_renamed: Vec<PathBuf>,
-    /// [`Record::directories`] of all directories, and of those that are older than the parent.
-    digests: (u64, u64),
-    /// `fsGroup` and a file copy renew the ctime of the volume's root, which an edit of a disk image does not.
-    pub(super) is_root_touched: bool,
+    /// Those of the `total` that consist of whole pages.
+    pub(super) paged: Files,
+    renames: Renames,
     /// The latest ctime.
     pub(super) newest: Option<Timestamp>,
 }
@@ -107,20 +105,14 @@ impl Changes {
         // Every engine reads a file whose last change is an ordinary write after the parent.
         let is_written = |time| parent.is_some_and(|(parent, _)| parent.end < Some(time));
         let written = modified(found).filter(|time| ctime.duration_since(*time).as_secs() == 0);
-        if found.is_dir() {
-            let digest = BuildHasherDefault::<DefaultHasher>::default().hash_one((path, found.ino()));
-            self.digests.0 ^= digest;
-            if created(found) < Some(since) {
-                self.digests.1 ^= digest;
-            }
-            let is_touched = |path: &Path| path.metadata().is_ok_and(|found| changed(&found) >= Some(since));
-            if ctime >= since && path.parent().is_some_and(is_touched) {
-                self.maybe_renamed.push(path.to_owned());
-            }
-        } else if found.len() > 0 && !written.is_some_and(is_written) {
+        self.renames.add(path, found, since);
+        if !found.is_dir() && found.len() > 0 && !written.is_some_and(is_written) {
             self.total += 1;
             if ctime >= since {
                 self.touched.add(path, found);
+            }
+            if parent.is_some() && found.len().is_multiple_of(PAGE) {
+                self.paged.add(path, found);
             }
         }
     }
@@ -129,30 +121,22 @@ impl Changes {
         self.recent.merge(other.recent);
         self.touched.merge(other.touched);
         self.total += other.total;
-        self.maybe_renamed.extend(other.maybe_renamed);
-        self.digests = (self.digests.0 ^ other.digests.0, self.digests.1 ^ other.digests.1);
+        self.paged.merge(other.paged);
+        self.renames.merge(other.renames);
         self.newest = self.newest.max(other.newest);
     }
 
     /// Whether comparing `files` costs about as much as reading a large volume.
     pub(super) fn are_most(&self, files: &Files) -> bool {
-        let is_large = files.bytes > SMALL_BYTES && (files.count > FEW_FILES || self.is_root_touched);
+        let is_large = files.bytes > SMALL_BYTES && files.count > FEW_FILES;
         files.count > self.total / 2 && (is_large || !files.is_complete())
     }
 
     /// The files without a new ctime in the directories that may have been renamed.
     pub(super) fn moved(&mut self, parent: Record) -> Files {
         let mut files = Files::default();
-        // New entries renew the same times, so most volumes would otherwise have such directories.
-        if self.digests.1 == parent.directories {
-            return files;
-        }
-
-        self.maybe_renamed.sort();
-        self.maybe_renamed
-            .dedup_by(|inner, outer| inner.starts_with(outer));
         let walk = |path| ignore::WalkBuilder::new(path).standard_filters(false).build();
-        for entry in self.maybe_renamed.iter().flat_map(walk).flatten() {
+        for entry in self.renames.suspects(&parent.digests).flat_map(walk).flatten() {
             if let Ok(file) = entry.metadata()
                 && !file.is_dir()
                 && changed(&file) < Some(parent.since)
@@ -164,7 +148,7 @@ impl Changes {
     }
 
     /// The record of a backup that reads every file, whose data is from `time` or later.
-    pub(super) fn record(&self, time: Timestamp) -> Record {
+    pub(super) fn record(&mut self, time: Timestamp) -> Record {
         // A file's times lag by a tick of the kernel's clock, or are rounded to seconds.
         let newest = self.newest.unwrap_or(time);
         let lag = SignedDuration::from_millis(if newest.subsec_nanosecond() == 0 { 2000 } else { 50 });
@@ -172,7 +156,7 @@ impl Changes {
         let unseen = newest.checked_add(SignedDuration::from_nanos(1)).unwrap_or(time);
         Record {
             since: unseen.min(time.checked_sub(lag).unwrap_or(Timestamp::MIN)),
-            directories: self.digests.0,
+            digests: self.renames.digests(),
             read_all: Timestamp::now(),
             postponed: false,
             written_database: false,

@@ -5,6 +5,7 @@ pub(crate) mod databases;
 pub(crate) mod exclusions;
 pub(crate) mod live;
 pub(crate) mod read_error;
+mod renames;
 pub(crate) mod request;
 mod rules;
 pub mod sample;
@@ -32,12 +33,11 @@ pub(crate) struct Prepared {
     pub(crate) bytes: u64,
     /// The time before the survey.
     pub(crate) started: jiff::Timestamp,
-    /// Whether most files have a new ctime, and their comparison with the parent is postponed.
-    pub(crate) is_postponed: bool,
+    pub(crate) stale: stale::Stale,
 }
 
 /// Runs the safeguards that precede the reading of a directory, with the engine's `survey` of it. They complete the request's
-/// tags, and set `force_hash_percent` to 100 if `parent` may have outdated contents.
+/// tags, and find the files of which `parent` may have outdated contents.
 pub(crate) fn prepare(
     repository: &dyn Repository,
     request: &mut BackupRequest,
@@ -53,17 +53,18 @@ pub(crate) fn prepare(
     if let Ok(root) = root {
         surveyed.add(&request.read_from, &root);
     }
-    let mut changes = std::mem::take(&mut survey.changes);
+    let changes = std::mem::take(&mut survey.changes);
     let paged_files = std::mem::take(&mut survey.paged_files);
 
     let bytes = survey.bytes;
+    let has_hidden_writes = sample::check(request, std::mem::take(&mut survey.candidates), parent);
     prepare(request, survey, parent);
-    let is_postponed = stale::check(repository, request, risk, &mut changes, started);
+    let stale = stale::check(repository, request, risk, changes, started, has_hidden_writes);
     Ok(Prepared {
         paged_files,
         surveyed,
         bytes,
         started,
-        is_postponed,
+        stale,
     })
 }

@@ -3,6 +3,8 @@
 //! Each backup records the checksums of a few files that an application probably writes in place. The next backup
 //! compares them (`docs/design/engines.md#changes-that-keep-the-modification-time`).
 
+use crate::{BackupRequest, SnapshotInfo, TAG_SAMPLE};
+use holdfast_protocol::metadata::BackupMetadata;
 use rustix::fs::{Mode, OFlags};
 use sha2::{Digest as _, Sha256};
 use std::collections::BTreeSet;
@@ -36,6 +38,33 @@ struct Candidate {
 /// Selects the files to sample during a scan of the source.
 #[derive(Debug, Default)]
 pub struct Candidates(BTreeSet<Candidate>);
+
+/// Adds the sample to the request's tags, and returns whether the `previous` snapshot has a stale file. Takes no sample if the
+/// user has chosen to read no file or every file again.
+pub(super) fn check(
+    request: &mut BackupRequest,
+    candidates: Candidates,
+    previous: Option<&SnapshotInfo>,
+) -> bool {
+    if matches!(request.options.force_hash_percent, Some(0 | 100))
+        || BackupMetadata::from_tags(&request.tags).is_none()
+    {
+        return false;
+    }
+    let sample = candidates.read(&request.read_from);
+    request
+        .tags
+        .extend(sample.tag().map(|value| (TAG_SAMPLE.to_owned(), value)));
+
+    let stale =
+        previous.and_then(|previous| sample.stale_file(previous.tags.get(TAG_SAMPLE).map(String::as_str)));
+    let log = |path: &&Path| {
+        eprintln!(
+            "reading the files of whole pages, because the modification time of {path:?} does not show whether it changed"
+        );
+    };
+    stale.inspect(log).is_some()
+}
 
 impl Candidates {
     /// Adds a regular file if it is a redo log or has the size of a database file.

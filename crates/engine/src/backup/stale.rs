@@ -4,14 +4,14 @@
 //! size and times with its old contents, so the files that changed shortly before the parent's copy are compared too. The
 //! same holds for a database that was written through mapped memory while the parent read the live volume.
 
-use super::changes::{Changes, Record, TAG_CHANGES, changed, created, modified};
-use crate::backup::databases::is_lock_file;
+use super::changes::{Changes, Files, Record, TAG_CHANGES, changed, created, modified};
+use crate::backup::databases::{is_lock_file, may_be_watched};
 use crate::backup::stored;
 use crate::files::{Entry, FileKind};
-use crate::source::Source;
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
+use std::collections::HashSet;
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 
@@ -30,6 +30,7 @@ pub(crate) enum Risk<'a> {
         parent: &'a SnapshotInfo,
         record: Record,
         since: Option<Timestamp>,
+        is_of_copy: bool,
     },
     /// The parent does not record what it read.
     AnyFile,
@@ -50,7 +51,8 @@ impl<'a> Risk<'a> {
 
         let tag = BackupMetadata::from_tags(&parent.tags);
         let is_doubtful = tag.as_ref().is_some_and(|tag| tag.changed_database.is_some());
-        let time = match tag.and_then(|tag| tag.read) {
+        let read = tag.and_then(|tag| tag.read);
+        let time = match read {
             Some(VolumeRead::Live) => (is_doubtful || record.written_database).then_some(parent.start),
             Some(VolumeRead::CopiedAfter(time)) => Some(time),
             None => return Self::AnyFile,
@@ -59,6 +61,7 @@ impl<'a> Risk<'a> {
             parent,
             record,
             since: time.map(|time| time.checked_sub(MARGIN).unwrap_or(Timestamp::MIN)),
+            is_of_copy: read != Some(VolumeRead::Live),
         }
     }
 
@@ -68,6 +71,7 @@ impl<'a> Risk<'a> {
             parent,
             record,
             since,
+            is_of_copy,
         } = self
         else {
             return changes.add(path, found, None);
@@ -75,7 +79,8 @@ impl<'a> Risk<'a> {
         changes.add(path, found, Some((parent, record)));
         // A database's connections write to its lock file through mapped memory all the time, and a restore needs none of that.
         let has_data = || found.is_file() && found.len() > 0 && !is_lock_file(path, found);
-        if since.is_some_and(|since| has_data() && is_recent(found, parent, since)) {
+        let is_at_risk = || is_of_copy || may_be_watched(path.file_name().unwrap_or_default(), found.len());
+        if since.is_some_and(|since| is_at_risk() && has_data() && is_recent(found, parent, since)) {
             changes.recent.add(path, found);
         }
     }
@@ -94,22 +99,33 @@ fn is_recent(file: &Metadata, parent: &SnapshotInfo, since: Timestamp) -> bool {
     is_modified || other_times.any(|time| (since..=ended).contains(&time))
 }
 
-/// Makes the request read every file, unless the parent has the contents of all files that it would skip, or their
-/// comparison is postponed. The scan for `changes` has `started` at that time. Returns whether most files have a new ctime.
+/// What an engine has to know when it reuses the files of its parent.
+#[derive(Default)]
+pub(crate) struct Stale {
+    /// The files to read although they look unchanged.
+    pub(crate) files: HashSet<PathBuf>,
+    /// Whether most files have a new ctime, and their comparison with the parent is postponed.
+    pub(crate) is_postponed: bool,
+}
+
+/// Finds the files whose contents the parent may lack, or makes the request read every file. The scan for `changes` has
+/// `started` at that time. If a sampled file `has_hidden_writes`, so may every file of whole pages.
 pub(crate) fn check(
     repository: &dyn Repository,
     request: &mut BackupRequest,
     risk: Risk<'_>,
-    changes: &mut Changes,
+    mut changes: Changes,
     started: Timestamp,
-) -> bool {
+    has_hidden_writes: bool,
+) -> Stale {
+    let mut stale = Stale::default();
     let Some(tag) = BackupMetadata::from_tags(&request.tags) else {
-        return false;
+        return stale;
     };
-    let mut own = changes.record(started);
-    if let Some(VolumeRead::CopiedAfter(time)) = tag.read {
-        own = changes.record(time.min(started));
-    }
+    let mut own = changes.record(match tag.read {
+        Some(VolumeRead::CopiedAfter(time)) => time.min(started),
+        Some(VolumeRead::Live) | None => started,
+    });
 
     let percent = request.options.force_hash_percent;
     let cause = match risk {
@@ -117,8 +133,6 @@ pub(crate) fn check(
         Risk::NoFile => None,
         Risk::AnyFile => Some("the previous backup is from another tool or release".into()),
         Risk::SomeFiles { parent, record, .. } => {
-            let root = request.read_from.metadata();
-            changes.is_root_touched = root.is_ok_and(|root| changed(&root) >= Some(record.since));
             let mut paths = std::mem::take(&mut changes.recent.paths);
             let mut postponed = record.postponed;
             for files in [&changes.moved(record), &changes.touched] {
@@ -128,20 +142,28 @@ pub(crate) fn check(
                     paths.extend_from_slice(&files.paths);
                 }
             }
+            let paged = if has_hidden_writes {
+                std::mem::take(&mut changes.paged)
+            } else {
+                Files::default()
+            };
 
             // A rollback destroys the files of its safety backup, and can replace them with others of the same size and time.
             let is_rollback =
                 tag.safety || BackupMetadata::from_tags(&parent.tags).is_some_and(|tag| tag.safety);
             let is_due = percent != Some(0) && started.duration_since(record.read_all).abs() >= WEEK;
-            if !changes.recent.is_complete() || (postponed && (is_due || is_rollback)) {
+            if !changes.recent.is_complete() || !paged.is_complete() || (postponed && (is_due || is_rollback))
+            {
                 Some("too many files may have changed to compare them".into())
             } else {
-                match is_current(repository, parent, &request.read_from, &paths) {
-                    Ok(true) => {
+                stale.files.extend(paged.paths);
+                paths.retain(|path| !stale.files.contains(path));
+                match unless_current(repository, parent, &request.read_from, &paths) {
+                    Ok(differing) => {
                         (own.read_all, own.postponed) = (record.read_all, postponed);
+                        stale.files.extend(differing);
                         None
                     }
-                    Ok(false) => Some("a file has changed without a new size or modification time".into()),
                     Err(error) => Some(format!(
                         "the comparison with the previous backup failed: {}",
                         error.why()
@@ -154,40 +176,34 @@ pub(crate) fn check(
     if let Some(cause) = cause {
         eprintln!("reading every file, because {cause}");
         request.options.force_hash_percent = Some(100);
+        stale.files.clear();
     }
     let own = serde_json::json!(own).to_string();
     request.tags.insert(TAG_CHANGES.to_owned(), own);
-    percent != Some(0) && changes.are_most(&changes.touched)
+    stale.is_postponed = percent != Some(0) && changes.are_most(&changes.touched);
+    stale
 }
 
-/// Whether `parent` has the contents of those `paths` under `root` whose size and modification time it has.
-fn is_current(
+/// Those `paths` under `root` whose size and modification time `parent` has, unless it also has the contents of all of them.
+fn unless_current(
     repository: &dyn Repository,
     parent: &SnapshotInfo,
     root: &Path,
     paths: &[PathBuf],
-) -> Result<bool, EngineError> {
+) -> Result<Vec<PathBuf>, EngineError> {
     if paths.is_empty() {
-        return Ok(true);
+        return Ok(Vec::new());
     }
 
     let reader = repository.reader()?;
     let mut files = stored::entries(reader.as_ref(), parent, root, paths.iter().map(PathBuf::as_path))?;
     files.retain(looks_unchanged);
     eprintln!("comparing {} files with the previous backup", files.len());
-    have_contents(reader.as_ref(), &files)
-}
-
-/// Whether each file has its stored contents, or has been written or deleted meanwhile, so that the engine reads it anyway.
-fn have_contents(reader: &dyn Source, files: &[(&Path, Entry)]) -> Result<bool, EngineError> {
-    if stored::have_contents(reader, files)? {
-        return Ok(true);
+    if stored::have_contents(reader.as_ref(), &files)? {
+        return Ok(Vec::new());
     }
-    let (first, second) = files.split_at(files.len() / 2);
-    match files {
-        [only] => Ok(!looks_unchanged(only)),
-        _ => Ok(have_contents(reader, first)? && have_contents(reader, second)?),
-    }
+    eprintln!("reading those files, because one differs");
+    Ok(files.into_iter().map(|(path, _)| path.to_owned()).collect())
 }
 
 fn looks_unchanged((path, stored): &(&Path, Entry)) -> bool {

@@ -9,7 +9,7 @@ use crate::backup::live::{Content, Patch, Slot};
 use jiff::SignedDuration;
 use rustic_core::repofile::{Node, NodeType};
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult, TreeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ pub(super) type Includes = Arc<dyn Fn(&Path, &Metadata) -> bool + Send + Sync>;
 pub(super) struct Amended {
     pub(super) index: Arc<LoadedIndex>,
     pub(super) includes: Includes,
+    /// The files that rustic reads again although they have no slot.
+    pub(super) stale: HashSet<PathBuf>,
     pub(super) source_errors: Arc<SourceErrors>,
     /// The volume's root, if the snapshot has a node for it.
     pub(super) root_dir: Option<(PathBuf, Node)>,
@@ -83,6 +85,7 @@ impl Amended {
         let (name, tree) = (path.file_name()?, earlier.as_ref().and_then(|node| node.subtree));
         let (mut patch, mut captured) = (Patch::default(), None);
         let node = match slot {
+            None if self.stale.contains(&path) => unread(earlier?),
             None => earlier.or_else(|| self.present(&path))?,
             Some(Slot::Earlier) => earlier?,
             Some(Slot::Absent) => return None,
@@ -107,13 +110,8 @@ impl Amended {
                     Content::Link(target) => kind = NodeType::from_link(target),
                     Content::Named | Content::Uploaded(_) => {}
                 }
-                let mut node = node::of(name, kind, &capture.found, &capture.attributes);
-                if !capture.may_be_read() {
-                    // rustic reads a file again only if its size or times differ. No restore sets the ctime.
-                    let later = SignedDuration::from_nanos(rand::random_range(1..1_000_000));
-                    node.meta.ctime = node.meta.ctime.and_then(|time| time.checked_add(later).ok());
-                }
-                node
+                let node = node::of(name, kind, &capture.found, &capture.attributes);
+                if capture.may_be_read() { node } else { unread(node) }
             }
         };
 
@@ -131,6 +129,13 @@ impl Amended {
             open: Some(open),
         })
     }
+}
+
+/// rustic reads a file again only if its size or times differ. No restore sets the ctime.
+fn unread(mut node: Node) -> Node {
+    let later = SignedDuration::from_nanos(rand::random_range(1..1_000_000));
+    node.meta.ctime = node.meta.ctime.and_then(|time| time.checked_add(later).ok());
+    node
 }
 
 impl Iterator for Amended {

@@ -19,7 +19,7 @@ use rustic_core::repofile::{Node, SnapshotFile};
 use rustic_core::{
     Excludes, LocalSource, LocalSourceFilterOptions, LocalSourceSaveOptions, ParentOptions, ReadSource,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
@@ -149,7 +149,7 @@ impl Connection {
         // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
         let parents = ParentOptions::default()
             .force(parent.is_none())
-            .ignore_ctime(prepared.is_postponed)
+            .ignore_ctime(prepared.stale.is_postponed)
             .parents(
                 parent
                     .iter()
@@ -215,26 +215,34 @@ fn read_volume(
 
     let (mut last, mut is_amended) = (None, false);
     let findings = live::read(request, prepared, engine, &mut |patch| {
-        last = match (patch, last.take()) {
-            (None, _) => Some(back_up_directory(
+        // rustic's walk cannot be told to read particular files, so they are the first patch.
+        let mut stale = HashSet::new();
+        if patch.is_none() {
+            last = Some(back_up_directory(
                 writer,
                 request,
                 &index.current()?.repository,
                 parents,
-            )?),
-            (Some(patch), Some(earlier)) if index.has_all(&earlier)? => {
-                is_amended = true;
-                Some(amend(
-                    writer,
-                    request,
-                    index.current()?,
-                    &includes,
-                    earlier,
-                    patch,
-                )?)
-            }
-            (Some(_), _) => None,
-        };
+            )?);
+            stale.clone_from(&prepared.stale.files);
+        }
+        if patch.is_some() || !stale.is_empty() {
+            is_amended = true;
+            last = match last.take() {
+                Some(earlier) if index.has_all(&earlier)? => {
+                    let changes = (patch.unwrap_or_default(), stale);
+                    Some(amend(
+                        writer,
+                        request,
+                        index.current()?,
+                        &includes,
+                        earlier,
+                        changes,
+                    )?)
+                }
+                Some(_) | None => None,
+            };
+        }
         let summary = last.as_ref().and_then(|file| file.summary.as_ref());
         Ok(Walk {
             bytes: summary.map_or(0, |summary| summary.total_bytes_processed),
@@ -247,14 +255,14 @@ fn read_volume(
     }
 }
 
-/// The `earlier` snapshot with the `patch`.
+/// The `earlier` snapshot with the `patch`, and with the present contents of the `stale` files.
 fn amend(
     writer: &Writer,
     request: &BackupRequest,
     index: &Arc<LoadedIndex>,
     includes: &Includes,
     earlier: SnapshotFile,
-    patch: Patch,
+    (patch, stale): (Patch, HashSet<PathBuf>),
 ) -> Result<SnapshotFile, EngineError> {
     let root = index
         .repository
@@ -265,6 +273,7 @@ fn amend(
         source_errors: Arc::clone(&writer.source_errors),
         root_dir: root_dir(request)?,
         pending: Vec::new(),
+        stale,
     };
     source.enter(
         &request.read_from,

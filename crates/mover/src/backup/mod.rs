@@ -6,7 +6,6 @@
 
 pub(crate) mod checked_backup;
 mod journal_replay;
-mod reread;
 mod unreadable;
 
 use crate::failure::{Failed, failure};
@@ -66,9 +65,9 @@ pub(crate) fn run(
 
     let counter = ProgressCounter::default();
     repository.track_backups(counter.clone());
-    let prepare = |request: &mut BackupRequest, survey: Survey, parent: Option<&SnapshotInfo>| {
+    let prepare = |request: &mut BackupRequest, survey: Survey, _: Option<&SnapshotInfo>| {
         counter.add_total(survey.bytes);
-        record_survey(request, survey, parent);
+        record_survey(request, survey);
     };
     let done = with_progress(&counter, client, || {
         plan.execute(repository, &before, &prepare, &mut report)
@@ -297,15 +296,14 @@ fn build_request(cluster: &str, item: &BackupItem) -> Result<BackupRequest, Fail
     Ok(request)
 }
 
-/// Adds what a restore and the next backup have to know about the source to the request's tags.
-fn record_survey(request: &mut BackupRequest, survey: Survey, parent: Option<&SnapshotInfo>) {
+/// Adds what a restore has to know about the source to the request's tags.
+fn record_survey(request: &mut BackupRequest, survey: Survey) {
     if let Some(mut metadata) = BackupMetadata::from_tags(&request.tags) {
         metadata.owners = survey.owners.most_common();
         metadata.unallocated = Some(survey.savings.holes);
         metadata.compressed = Some(survey.savings.compressed);
         metadata.unapplied_ignore_files = survey.unapplied_ignore_files;
         request.tags.extend([metadata.tag()]);
-        reread::if_stale(request, survey.candidates, parent);
     }
 }
 

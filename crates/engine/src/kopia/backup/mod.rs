@@ -198,6 +198,7 @@ impl Backup<'_> {
                     objects: &objects,
                     progress,
                     reread_percent: if earlier.is_some() { 0 } else { percent },
+                    stale: &prepared.stale.files,
                     is_live: !live::is_copy(&request),
                     found: tree::Found::default(),
                 };

@@ -19,7 +19,7 @@ use holdfast_protocol::work::EngineKind;
 use rayon::prelude::*;
 use rustix::fs::FileType;
 use rustix::io::Errno;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{File, Metadata};
 use std::io;
@@ -40,6 +40,8 @@ pub(super) struct Tree<'a> {
     pub(super) progress: &'a ProgressCounter,
     /// The chance that a file is read although it looks unchanged.
     pub(super) reread_percent: u8,
+    /// See [`crate::backup::stale::Stale::files`].
+    pub(super) stale: &'a HashSet<PathBuf>,
     pub(super) is_live: bool,
     pub(super) found: Found,
 }
@@ -190,6 +192,7 @@ impl Tree<'_> {
         }
 
         if let Some(object) = earlier.filter(|entry| entry.has(&status)).and_then(Entry::object)
+            && (self.stale.is_empty() || !self.stale.contains(&directory.path.join(name)))
             && self.may_reuse(handle, name, &status)
             && self.objects.reuse(&object)?
         {

@@ -18,6 +18,9 @@ on_both_engines! {
     |engine| &Fixture::with(engine);
     edit_that_keeps_size_and_time_is_backed_up, "needs kopia";
     directories_that_swap_names_are_backed_up, "needs kopia";
+    deleted_directory_makes_no_other_a_suspect, "slow, needs kopia";
+    write_through_a_mapping_makes_a_backup_read_only_files_of_whole_pages, "needs kopia";
+    edit_that_keeps_its_time_makes_a_backup_read_no_other_file, "slow, needs kopia";
     small_volume_with_new_ctimes_is_compared, "slow, needs kopia";
     new_entries_cause_no_comparison, "slow, needs kopia";
     large_volume_with_new_ctimes_is_read_only_around_a_rollback: "slow", "slow, needs kopia";
@@ -93,10 +96,21 @@ fn touch_all(fixture: &Fixture) {
     }
 }
 
-/// Makes the volume too large to compare all of it.
+fn add_large_file(fixture: &Fixture) -> PathBuf {
+    let path = fixture.path("source/large");
+    File::create(&path).unwrap().set_len((256 << 20) + 1).unwrap();
+    path
+}
+
+/// Makes the volume too large to compare all of it, with 101 files.
 fn enlarge(fixture: &Fixture) {
-    let file = File::create(fixture.path("source/large")).unwrap();
-    file.set_len((256 << 20) + 1).unwrap();
+    add_large_file(fixture);
+    (0..100).for_each(|number| write(fixture, &format!("many/{number}"), "text"));
+}
+
+/// Whether the backup has read or compared every file.
+fn has_read_everything(run: &Run) -> bool {
+    run.taken()[0].files_unchanged == 0
 }
 
 fn edit_that_keeps_size_and_time_is_backed_up(fixture: &Fixture) {
@@ -139,6 +153,57 @@ fn directories_that_swap_names_are_backed_up(fixture: &Fixture) {
     assert_eq!(restored(fixture, &swapped, "sub/blue/deep/version"), "2");
 }
 
+fn deleted_directory_makes_no_other_a_suspect(fixture: &Fixture) {
+    write(fixture, "files/Photos/2026/old", "photo");
+    (0..100).for_each(|number| write(fixture, &format!("cache/{number}/file"), ""));
+    back_up(fixture, "first");
+
+    fs::remove_dir_all(fixture.path("source/cache")).unwrap();
+    for name in ["files/Photos/new", "files/letter"] {
+        fs::write(fixture.path("source").join(name), name).unwrap();
+    }
+    let second = back_up(fixture, "second");
+    assert!(!second.stderr.contains("comparing"), "{}", second.stderr);
+    assert_eq!(second.taken()[0].files_unchanged, 3);
+}
+
+/// A write through a mapping changes neither time, which a test cannot imitate. With `fsGroup` on a large volume, the ctime
+/// tells nothing either. The second table is too small for the sample.
+fn write_through_a_mapping_makes_a_backup_read_only_files_of_whole_pages(fixture: &Fixture) {
+    let write_tables = |letter: &str| {
+        write(fixture, "sampled", &letter.repeat(128 << 10));
+        write(fixture, "other", &letter.repeat(4096));
+    };
+    enlarge(fixture);
+    write_tables("a");
+    back_up(fixture, "first");
+
+    write_tables("b");
+    touch_all(fixture);
+    let second = back_up(fixture, "second");
+    assert!(!has_read_everything(&second), "{}", second.stderr);
+    let target = restore(fixture, &second);
+    for name in ["sampled", "other"] {
+        assert!(
+            fs::read(target.join(name))
+                .unwrap()
+                .iter()
+                .all(|byte| *byte == b'b'),
+            "{name}"
+        );
+    }
+}
+
+fn edit_that_keeps_its_time_makes_a_backup_read_no_other_file(fixture: &Fixture) {
+    write(fixture, "song", "old");
+    back_up(fixture, "first");
+
+    write(fixture, "song", "new");
+    let second = back_up(fixture, "second");
+    assert_eq!(second.taken()[0].files_unchanged, 2, "{}", second.stderr);
+    assert_eq!(restored(fixture, &second, "song"), "new");
+}
+
 fn small_volume_with_new_ctimes_is_compared(fixture: &Fixture) {
     write(fixture, "song", "old");
     back_up(fixture, "first");
@@ -163,14 +228,15 @@ fn new_entries_cause_no_comparison(fixture: &Fixture) {
 fn edit_of_the_only_large_file_is_not_postponed(fixture: &Fixture) {
     fs::remove_dir_all(fixture.path("source/sub")).unwrap();
     fs::remove_file(fixture.path("source/a")).unwrap();
-    enlarge(fixture);
-    let image = fixture.path("source/large");
+    let image = add_large_file(fixture);
     set_time(&image);
     back_up(fixture, "first");
 
     std::io::Write::write_all(&mut File::options().write(true).open(&image).unwrap(), b"new").unwrap();
     set_time(&image);
-    assert_eq!(back_up(fixture, "second").taken()[0].files_unchanged, 0);
+    // A lock file renews the ctime of the volume's root.
+    File::create(fixture.path("source/lock")).unwrap();
+    assert!(has_read_everything(&back_up(fixture, "second")));
 }
 
 fn large_volume_with_new_ctimes_is_read_only_around_a_rollback(fixture: &Fixture) {
@@ -178,10 +244,10 @@ fn large_volume_with_new_ctimes_is_read_only_around_a_rollback(fixture: &Fixture
     back_up(fixture, "first");
 
     for (uid, safety, unchanged) in [
-        ("postponed", false, 3),
+        ("postponed", false, 103),
         ("safety", true, 0),
         ("after-rollback", false, 0),
-        ("postponed-again", false, 3),
+        ("postponed-again", false, 103),
     ] {
         touch_all(fixture);
         let run = run(fixture, item(fixture, uid, safety), "");
@@ -217,7 +283,7 @@ fn change_that_a_postponed_comparison_skipped_is_backed_up_after_a_week() {
     connect(fixture);
     let runs = ["postponed", "idle"].map(|uid| back_up(fixture, uid));
     for run in &runs {
-        assert_eq!(run.taken()[0].files_unchanged, 4, "{}", run.stderr);
+        assert_eq!(run.taken()[0].files_unchanged, 104, "{}", run.stderr);
     }
     pass_a_week(&runs[1]);
 
@@ -226,7 +292,7 @@ fn change_that_a_postponed_comparison_skipped_is_backed_up_after_a_week() {
     pass_a_week(&weekly);
     assert_eq!(
         back_up(fixture, "nothing-postponed").taken()[0].files_unchanged,
-        4
+        104
     );
 }
 
