@@ -228,7 +228,8 @@ impl GoodBackup {
 #[serde(rename_all = "camelCase")]
 pub struct Problem {
     /// PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank, SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked,
-    /// BackupFailed, BackupsOverdue, NoBackup, RestoreTestFailed, HooksMissing, BackupsStopped or DatabaseChanged.
+    /// BackupFailed, BackupsOverdue, NoBackup, RestoreTestFailed, HooksMissing, BackupsStopped, BackupsEmpty or
+    /// DatabaseChanged.
     /// Later versions can add reasons.
     pub reason: String,
     /// Error or Warning.

@@ -272,6 +272,8 @@ pub const SAFETY_REPOSITORY: &str = "kopiur.home-operations.com/safety-repositor
 pub const INCONSISTENCY_ACCEPTED: &str = "kopiur.home-operations.com/inconsistency-accepted";
 /// Label on a PVC: if `true`, the user accepts that the copy of any database may be inconsistent.
 pub const CONSISTENCY_OPTIONAL_LABEL: &str = "kopiur.home-operations.com/consistency-optional";
+/// Label on a PVC: if `true`, the user accepts that none of its backups has a file.
+pub const EMPTY_ACCEPTED_LABEL: &str = "kopiur.home-operations.com/empty-accepted";
 /// Annotation of a Deployment or StatefulSet that `kubectl holdfast rollback` has stopped: what is needed to start it
 /// again and to undo the rollback, JSON. Also a label on a rollback's Snapshots and Restores: the ID of its run.
 pub const ROLLBACK: &str = "kopiur.home-operations.com/rollback";

@@ -352,6 +352,24 @@ pub struct Stats {
     /// BlockDevice, Git or Unknown. Later versions can add causes. The name `…` stands for databases that are not listed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub doubtful_databases: BTreeMap<String, String>,
+    /// The kind of database that the backup has recognized on the volume: Server or Embedded. It decides the order of the
+    /// policy's next run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub database: Option<holdfast_core::DatabaseKind>,
+}
+
+impl Stats {
+    /// Whether the backup has only directories, if anything. A discovered backup has no counts, so its size decides.
+    #[must_use]
+    pub fn has_no_file(&self) -> bool {
+        [
+            self.size_bytes,
+            self.files_new,
+            self.files_modified,
+            self.files_unchanged,
+        ] == [0; 4]
+    }
 }
 
 /// Formatted copies of status fields, because a CRD's printer columns cannot format values.

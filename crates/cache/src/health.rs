@@ -8,6 +8,7 @@ use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
 use holdfast_api::conditions::{self, HasConditions as _};
 use holdfast_api::health::{PvcHealth, RecordedClocks, ScheduledBackups, UnfinishedRestore, accepted_before};
+use holdfast_api::snapshot::Stats;
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{DeletedSnapshot, names, provenance, workload};
 use holdfast_core::health::{Evidence, Facts, Volume, covering, evaluate};
@@ -35,6 +36,8 @@ pub struct PvcState {
     pub needs_no_backups: bool,
     /// The PVC has [`names::CONSISTENCY_OPTIONAL_LABEL`].
     pub accepts_inconsistency: bool,
+    /// The PVC has [`names::EMPTY_ACCEPTED_LABEL`] or [`names::SIZE_VARIES_LABEL`].
+    pub may_be_empty: bool,
     /// The value of [`names::RESTORE_UNFINISHED`].
     pub unfinished_restore: Option<UnfinishedRestore>,
     /// The value of [`names::SCHEDULED_BACKUPS`].
@@ -67,6 +70,9 @@ impl PvcState {
             accepted_before: accepted_before(&pvc.metadata),
             needs_no_backups: flag(pvc, names::UNPROTECTED_LABEL) == Some(true),
             accepts_inconsistency: flag(pvc, names::CONSISTENCY_OPTIONAL_LABEL) == Some(true),
+            may_be_empty: [names::EMPTY_ACCEPTED_LABEL, names::SIZE_VARIES_LABEL]
+                .iter()
+                .any(|label| flag(pvc, label) == Some(true)),
             unfinished_restore: UnfinishedRestore::of(&pvc.metadata),
             scheduled_backups: ScheduledBackups::of(&pvc.metadata),
             overdue_clocks: RecordedClocks::of(&pvc.metadata),
@@ -181,7 +187,18 @@ pub fn facts<'a>(
     let mut deleted: Vec<_> = binned.chain(listed.map(|(backup, _)| backup)).collect();
     deleted.retain(|backup| backup.standing.is_in_history() && ids.insert(backup.id.clone()));
 
+    // A deleted backup with files makes the empty ones a loss, which is an error of its own.
+    let is_empty = pvc.is_some_and(|pvc| !pvc.may_be_empty)
+        && deleted.iter().all(|backup| backup.bytes == Some(0))
+        && backups
+            .iter()
+            .all(|(_, view)| view.stats().is_some_and(Stats::has_no_file));
+    let first = backups
+        .first()
+        .map(|(backup, _)| Evidence::since(backup.started_at));
+
     Facts {
+        empty: if is_empty { first } else { None },
         volume: pvc.map(|pvc| pvc.volume.clone()),
         deleted,
         accepted_before: acceptance(pvc, snapshots, now),

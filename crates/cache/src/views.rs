@@ -377,6 +377,12 @@ impl SnapshotView {
         recorded.unwrap_or(self.started_at())
     }
 
+    /// The value of `status.stats`.
+    #[must_use]
+    pub fn stats(&self) -> Option<&Stats> {
+        self.status.as_ref()?.stats.as_ref()
+    }
+
     /// The value of `status.discovered`.
     #[must_use]
     pub fn discovered(&self) -> Option<&DiscoveredView> {

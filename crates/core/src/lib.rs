@@ -35,4 +35,5 @@ pub mod schedule;
 pub mod server;
 pub mod units;
 
+pub use holdfast_protocol::metadata::DatabaseKind;
 pub use holdfast_protocol::{ids, lenient, text};

@@ -105,6 +105,8 @@ pub struct ListedMetadata {
     /// See [`BackupMetadata::doubtful_databases`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub doubtful_databases: crate::doubts::Doubts,
+    /// See [`BackupMetadata::database`].
+    pub database: Option<crate::metadata::DatabaseKind>,
     /// See [`BackupMetadata::data_time()`].
     pub data_time: Option<Timestamp>,
     /// See [`BackupMetadata::provenance`].
@@ -139,6 +141,7 @@ impl From<BackupMetadata> for ListedMetadata {
             inconsistent: tag.inconsistent,
             changed_database: tag.changed_database,
             doubtful_databases: tag.doubtful_databases,
+            database: tag.database,
             provenance: tag.provenance.filter(|text| text.len() <= PROVENANCE_LIMIT),
             data_time: None,
             restore_needs_root: false,

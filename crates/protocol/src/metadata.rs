@@ -32,6 +32,16 @@ const LABEL_VALUE_LIMIT: usize = 63;
 /// The number of access modes that Kubernetes defines.
 const ACCESS_MODES: usize = 4;
 
+/// A run captures the kinds in this order (`docs/design/backups.md#order`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DatabaseKind {
+    /// PostgreSQL, MariaDB, MySQL or MongoDB.
+    Server,
+    /// SQLite, LevelDB, RocksDB or Redis's AOF. A kind from a newer release is read as this one.
+    #[serde(other)]
+    Embedded,
+}
+
 /// Whether `text` is a valid, non-empty value of a Kubernetes label.
 #[must_use]
 pub fn is_label_value(text: &str) -> bool {
@@ -213,6 +223,8 @@ pub struct BackupMetadata {
         skip_serializing_if = "BTreeMap::is_empty"
     )]
     pub doubtful_databases: Doubts,
+    /// The foremost kind of database that the mover has recognized on the volume.
+    pub database: Option<DatabaseKind>,
     /// Which data the backup holds (`docs/design/history.md#what-is-recorded`).
     pub provenance: Option<String>,
 }
@@ -243,6 +255,7 @@ impl BackupMetadata {
             inconsistent: false,
             changed_database: None,
             doubtful_databases: Doubts::new(),
+            database: None,
             provenance: None,
         }
     }

@@ -322,6 +322,8 @@ pub struct TakenSnapshot {
     /// See [`crate::metadata::BackupMetadata::doubtful_databases`].
     #[serde(default, skip_serializing_if = "Doubts::is_empty")]
     pub doubtful_databases: Doubts,
+    /// See [`crate::metadata::BackupMetadata::database`].
+    pub database: Option<crate::metadata::DatabaseKind>,
     /// Only root can restore the files so that the application keeps its access to them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restore_needs_root: bool,

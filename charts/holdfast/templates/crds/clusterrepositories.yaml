@@ -3494,7 +3494,7 @@ spec:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
                                   SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
-                                  RestoreTestFailed, HooksMissing, BackupsStopped or DatabaseChanged.
+                                  RestoreTestFailed, HooksMissing, BackupsStopped, BackupsEmpty or DatabaseChanged.
                                 type: string
                               restore:
                                 description: Restore that has the details.

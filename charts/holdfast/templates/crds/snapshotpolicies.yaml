@@ -1978,8 +1978,8 @@ spec:
                                 description: >-
                                   PvcMissing, RestoreIncomplete, PvcRecreated, SourceShrank,
                                   SnapshotDeletionHeld, SnapshotsDamaged, BackupBlocked, BackupFailed, BackupsOverdue, NoBackup,
-                                  RestoreTestFailed, HooksMissing, BackupsStopped or DatabaseChanged. Later versions can
-                                  add reasons.
+                                  RestoreTestFailed, HooksMissing, BackupsStopped, BackupsEmpty or DatabaseChanged. Later
+                                  versions can add reasons.
                                 type: string
                               restore:
                                 description: Restore that has the details. It may have been deleted.

@@ -1260,6 +1260,10 @@ spec:
                       be inconsistent.
                     nullable: true
                     type: string
+                  database:
+                    description: "The kind of database that the backup has recognized on the volume: Server or Embedded. It decides the order of the policy's next run."
+                    nullable: true
+                    type: string
                   doubtfulDatabases:
                     additionalProperties:
                       type: string

@@ -5,6 +5,7 @@ pub mod browse;
 pub mod candidates;
 pub mod catalog;
 pub mod deletions;
+pub mod dumps;
 pub mod history;
 pub mod larger_pvc;
 pub mod progress;

@@ -46,6 +46,7 @@ const EXAMPLES: &str = "Deletes nothing. A later loss is reported again, unless 
 Examples:
   kubectl holdfast accept statefulset/db      # has shrunk or was re-created, and lacks nothing that you need
   kubectl holdfast accept pvc/spool --always  # is often nearly empty
+  kubectl holdfast accept pvc/inbox           # has no files yet
   kubectl holdfast accept pvc/old-name        # was renamed or removed
   kubectl holdfast accept pvc/scratch         # has no policy, and needs none
   kubectl holdfast accept pvc/cache --inconsistent  # has a database that you do not need
@@ -99,7 +100,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     Ok(String::new())
 }
 
-/// The workload's PVCs that have a loss, or else all. Accepting a loss must not put a permanent label on another PVC.
+/// The workload's PVCs that have a loss, or else the empty ones, or else all. Accepting a loss must not put a permanent label on another PVC.
 async fn pvcs_of_workload(
     connection: &Connection,
     kind: &str,
@@ -113,16 +114,19 @@ async fn pvcs_of_workload(
         );
     };
 
-    let mut lost = Vec::new();
+    let (mut lost, mut empty) = (Vec::new(), Vec::new());
     for pvc in &group.pvcs {
         let read = async || Observed::read(connection, pvc).await;
         let observed = wait_for("reported the state of the PVC", read, Observed::is_up_to_date).await?;
         if observed.acceptance().is_some() {
             lost.push(pvc.clone());
+        } else if observed.is_empty() {
+            empty.push(pvc.clone());
         }
     }
-    let applies_to_all = lost.is_empty() || args.always || args.inconsistent;
-    Ok(if applies_to_all { group.pvcs } else { lost })
+    let open = if lost.is_empty() { empty } else { lost };
+    let applies_to_all = open.is_empty() || args.always || args.inconsistent;
+    Ok(if applies_to_all { group.pvcs } else { open })
 }
 
 fn pvcs_of(policy: &SnapshotPolicy) -> impl Iterator<Item = &PvcHealth> {
@@ -318,6 +322,12 @@ impl Observed {
         all.any(|health| health.problem(Reason::DatabaseChanged).is_some())
     }
 
+    /// Whether `doctor` warns that no backup of the PVC has a file.
+    fn is_empty(&self) -> bool {
+        let mut all = self.health.iter();
+        all.any(|health| health.problem(Reason::BackupsEmpty).is_some())
+    }
+
     /// Whether the PVC could be deleted now without causing an error.
     fn allows_deletion(&self) -> bool {
         snapshots::health(&self.key, None, self.backups(), &[], clock::now())
@@ -386,6 +396,11 @@ async fn accept_pvc(connection: &Connection, name: &str, args: &Args) -> Result<
     if let Some(pvc) = &observed.pvc {
         if observed.acceptance().is_none() && !args.loss && !args.always {
             text += &accept_lack_of_backups(connection, &observed, pvc).await?;
+            if observed.is_empty() {
+                let effect = "may be empty. Once it has files, their loss is still an error";
+                text += &label(connection, pvc, names::EMPTY_ACCEPTED_LABEL, effect).await?;
+                wait_for("confirmed the acceptance", read, |now| !now.is_empty()).await?;
+            }
         }
 
         // This acceptance is permanent, so it must not be a side effect of accepting something else.

@@ -40,35 +40,39 @@ pub fn keep_arguments(retention: &Retention) -> Vec<String> {
     rules.collect()
 }
 
-/// The sources for `pvcs`. Uses the selector, so that later replicas are backed up too, unless it also matches another
+/// The sources for `pvcs`. Uses each selector, so that later replicas are backed up too, unless it also matches another
 /// one of `all` PVCs.
 pub fn sources(
-    selector: Option<LabelSelector>,
+    selectors: impl IntoIterator<Item = LabelSelector>,
     pvcs: &[&PersistentVolumeClaim],
     all: &[PersistentVolumeClaim],
 ) -> Vec<PolicySource> {
-    let selector = selector.filter(|selector| selects_only(selector, pvcs, all));
-
-    let mut sources: Vec<PolicySource> = pvcs
-        .iter()
-        .filter(|pvc| !selector.iter().any(|selector| selector.selects(pvc.labels())))
-        .map(|pvc| PolicySource {
-            pvc: Some(LocalRef { name: pvc.name_any() }),
-            ..PolicySource::default()
-        })
-        .collect();
-
-    if sources.len() < pvcs.len() {
-        sources.push(PolicySource {
-            pvc_selector: selector.map(|label_selector| PvcSelector {
-                label_selector,
-                namespace_selector: None,
-            }),
-            ..PolicySource::default()
-        });
+    let mut named = pvcs.to_vec();
+    let mut selected = Vec::new();
+    for label_selector in selectors
+        .into_iter()
+        .filter(|selector| selects_only(selector, pvcs, all))
+    {
+        if named
+            .extract_if(.., |pvc| label_selector.selects(pvc.labels()))
+            .count()
+            > 0
+        {
+            selected.push(PolicySource {
+                pvc_selector: Some(PvcSelector {
+                    label_selector,
+                    namespace_selector: None,
+                }),
+                ..PolicySource::default()
+            });
+        }
     }
 
-    sources
+    let named = named.into_iter().map(|pvc| PolicySource {
+        pvc: Some(LocalRef { name: pvc.name_any() }),
+        ..PolicySource::default()
+    });
+    named.chain(selected).collect()
 }
 
 fn selects_only(

@@ -20,7 +20,7 @@ use super::namespace::NamespaceObjects;
 use super::protection::{self, LostPolicy};
 use crate::backups::candidates::{Candidates, Question, explain, explain_partial_run};
 use crate::backups::runs::Run as _;
-use crate::backups::snapshots;
+use crate::backups::{dumps, snapshots};
 use crate::workloads::unmountable::awaited_populator;
 
 /// Why a retired PVC or namespace is left out.
@@ -227,7 +227,30 @@ impl<'a> Step<'a> {
             });
         }
         remarks.extend(self.comparison());
+
+        let status = self.choice.snapshot.status.as_ref();
+        let omitted = status.and_then(|status| status.source.as_ref()?.omitted.as_ref());
+        remarks.extend(omitted.map(|omitted| format!("The backup does not preserve: {omitted}.")));
+        if !self
+            .doubts()
+            .iter()
+            .any(|doubt| doubt.kind == DoubtKind::Inconsistent)
+        {
+            let database = snapshots::changed_database(self.choice.snapshot);
+            remarks.extend(database.map(|name| {
+                format!("The backup may be inconsistent, because it may lack a sound copy of {name}.")
+            }));
+        }
+        remarks.extend(self.may_have_dump().then(|| dumps::REMARK.to_owned()));
         remarks
+    }
+
+    /// Whether the recorded policy or the present one has hooks that may write a dump.
+    pub fn may_have_dump(&self) -> bool {
+        let recorded = protection::record_of(&self.choice, &self.objects.snapshots);
+        let mut present = self.objects.policies_of(self.choice.pvc);
+        dumps::may_write(recorded.and_then(|record| record.intended_hooks()))
+            || present.any(|policy| dumps::may_write(policy.intended_hooks()))
     }
 
     /// Whether the PVC is missing, and its backups ended long before `last`.

@@ -62,6 +62,16 @@ pub async fn find(connection: &Connection, pvcs: &[&str]) -> Result<Vec<Workload
     Ok(found)
 }
 
+/// The warning about the PVCs that are not rolled back with their workloads, if there are any.
+pub fn other_pvcs_note(pvcs: &[String]) -> Option<String> {
+    (!pvcs.is_empty()).then(|| {
+        format!(
+            "the application's other PVCs keep their current data: {}.",
+            pvcs.join(", ")
+        )
+    })
+}
+
 /// Fails if scaling the StatefulSet to zero would delete its PVCs.
 fn ensure_keeps_pvcs(workload: &Workload, spec: &StatefulSetSpec, namespace: &str) -> Result<()> {
     let policy = spec.persistent_volume_claim_retention_policy.as_ref();

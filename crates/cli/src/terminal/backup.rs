@@ -8,7 +8,7 @@ use holdfast_api::shared::{LocalRef, PolicyRef};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSpec, conditions, names};
 use holdfast_cache::views::SnapshotView;
 use holdfast_core::command::Command;
-use holdfast_core::health::inconsistency_warning;
+use holdfast_core::health::{empty_warning, inconsistency_warning};
 use holdfast_core::reasons::Reason;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
@@ -154,6 +154,11 @@ pub async fn wait_for_run(
 
     for snapshot in &finished {
         warn_if_database_changed(snapshot);
+        if snapshots::stats(snapshot).is_some_and(|stats| stats.first_of_source && stats.has_no_file())
+            && let Some(pvc) = snapshots::pvc(snapshot)
+        {
+            transcript::warn(&empty_warning(pvc));
+        }
     }
     Ok(finished)
 }
@@ -229,9 +234,16 @@ async fn wait_until_blocked(connection: &Connection, snapshot: &Snapshot) -> Str
     }
 }
 
-/// The error that keeps a backup from running: its own, or that of its repository.
+/// The error that keeps a backup from running: its own, that of its repository, or that of a backup that comes first.
 async fn blocker(connection: &Connection, snapshot: &Snapshot) -> Option<String> {
     let ready = conditions::get(snapshot.conditions(), conditions::READY)?;
+    if ready.reason == Reason::WaitingForBackup {
+        let run = format!("{}={}", names::RUN_LABEL, snapshots::run(snapshot)?);
+        let namespace = snapshot.metadata.namespace.as_deref();
+        let members: Vec<Snapshot> = objects::list(connection, namespace, Some(&run)).await.ok()?;
+        let mut unfinished = members.iter().filter(|member| member.outcome().is_none());
+        return unfinished.find_map(|member| Some(runs::obstacle(member.conditions())?.message.clone()));
+    }
     if ready.reason != Reason::RepositoryNotReady {
         return runs::obstacle(snapshot.conditions()).map(|condition| condition.message.clone());
     }

@@ -28,15 +28,17 @@ pub fn requested_bytes(pvc: &PersistentVolumeClaim) -> Option<i64> {
 }
 
 /// The PVCs that one or more arguments name.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Group {
     /// The name of the PVC or workload.
     pub name: String,
     pub pvcs: Vec<String>,
     /// Whether `pvcs` are all the PVCs of a workload.
     pub is_workload: bool,
-    /// The labels that a StatefulSet gives to the PVCs of its present and future replicas.
-    pub labels: Option<BTreeMap<String, String>>,
+    /// The labels that each StatefulSet gives to the PVCs of its present and future replicas.
+    pub labels: Vec<BTreeMap<String, String>>,
+    /// The workload's Helm release, and the workload as `KIND/NAME`. Only [`of_workloads`] sets this.
+    pub release: Option<(String, String)>,
     /// The notes that `protect` prints about the workload's hostPath and NFS volumes, which it cannot back up.
     pub other_volumes: Vec<String>,
 }
@@ -47,17 +49,16 @@ impl Group {
         Self {
             name: name.to_owned(),
             pvcs: vec![name.to_owned()],
-            is_workload: false,
-            labels: None,
-            other_volumes: Vec::new(),
+            ..Self::default()
         }
     }
 
-    /// Adds the other group's PVCs. Only the first StatefulSet's are selected by label.
-    pub fn merge(mut self, other: Self) -> Self {
+    /// Adds the other group's PVCs.
+    pub fn merge(mut self, mut other: Self) -> Self {
+        other.pvcs.retain(|pvc| !self.pvcs.contains(pvc));
         self.pvcs.extend(other.pvcs);
         self.is_workload |= other.is_workload;
-        self.labels = self.labels.or(other.labels);
+        self.labels.extend(other.labels);
         self.other_volumes.extend(other.other_volumes);
         self
     }
@@ -70,8 +71,8 @@ impl Group {
             name: name.to_owned(),
             pvcs: claims.map(|claim| claim.claim_name.clone()).collect(),
             is_workload: true,
-            labels: None,
             other_volumes: others.collect(),
+            ..Self::default()
         }
     }
 
@@ -85,11 +86,8 @@ impl Group {
             group
                 .pvcs
                 .extend(names.filter(|pvc| is_from_claim_template(pvc, &template.name_any(), &name)));
-            group.labels = spec
-                .selector
-                .match_labels
-                .clone()
-                .filter(|labels| !labels.is_empty());
+            let labels = spec.selector.match_labels.iter();
+            group.labels = labels.filter(|labels| !labels.is_empty()).cloned().collect();
         }
         group
     }
@@ -108,24 +106,38 @@ fn other_volume(workload: &str, volume: &Volume) -> Option<String> {
     ))
 }
 
+/// The value of [`Group::release`]. A chart that Argo CD has rendered has only the labels.
+fn release<K: kube::Resource<DynamicType = ()>>(workload: &K) -> Option<(String, String)> {
+    let labels = workload.labels();
+    let name = match workload.annotations().get("meta.helm.sh/release-name") {
+        Some(name) => name,
+        None if labels.get("app.kubernetes.io/managed-by")? == "Helm" => {
+            labels.get("app.kubernetes.io/instance")?
+        }
+        None => return None,
+    };
+    Some((
+        name.clone(),
+        format!("{}/{}", K::kind(&()).to_lowercase(), workload.name_any()),
+    ))
+}
+
 /// The PVCs of each StatefulSet, Deployment and DaemonSet of the namespace. `all` are the PVCs of the namespace.
 pub async fn of_workloads(connection: &Connection, all: &[PersistentVolumeClaim]) -> Result<Vec<Group>> {
     let namespace = Some(connection.namespace.as_str());
     let mut groups = Vec::new();
+    let mut add = |release, group| groups.push(Group { release, ..group });
 
     for set in list(connection, namespace, None).await? {
-        groups.push(Group::of_stateful_set(set, all));
+        add(release(&set), Group::of_stateful_set(set, all));
     }
     for deployment in list::<Deployment>(connection, namespace, None).await? {
-        let name = deployment.name_any();
-        groups.push(Group::of_pod(
-            &name,
-            deployment.spec.and_then(|spec| spec.template.spec),
-        ));
+        let pod = deployment.spec.clone().and_then(|spec| spec.template.spec);
+        add(release(&deployment), Group::of_pod(&deployment.name_any(), pod));
     }
     for set in list::<DaemonSet>(connection, namespace, None).await? {
-        let name = set.name_any();
-        groups.push(Group::of_pod(&name, set.spec.and_then(|spec| spec.template.spec)));
+        let pod = set.spec.clone().and_then(|spec| spec.template.spec);
+        add(release(&set), Group::of_pod(&set.name_any(), pod));
     }
 
     Ok(groups)

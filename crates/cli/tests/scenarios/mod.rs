@@ -5,6 +5,7 @@
 #[macro_use]
 pub mod terminal;
 mod accidents;
+mod applications;
 mod audit;
 mod auto_protect;
 pub mod browsing;

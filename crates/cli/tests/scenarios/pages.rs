@@ -11,7 +11,7 @@ use regex::{Captures, Regex};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use super::{Fault, Op, Output, TestEnv, quota};
+use super::{Fault, Op, Output, TestEnv, applications, quota};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -22,7 +22,8 @@ const DAILY_BYTES: u64 = 48 * KIB;
 const INIT: &str = "init s3://my-bucket/shop --password-file shop-password.txt -n shop";
 
 /// The guides in which every command of the plugin runs in a test.
-const FULLY_TESTED: [&str; 6] = [
+const FULLY_TESTED: [&str; 7] = [
+    "application",
     "deletion-protection",
     "disaster-recovery",
     "quota",
@@ -44,6 +45,7 @@ macro_rules! pages {
 }
 
 pages!(
+    application,
     deletion_protection,
     disaster_recovery,
     plugin,
@@ -308,6 +310,33 @@ impl Wiki {
                 let message = "cannot read /images/map.png: input/output error";
                 env.set_fault(Op::Backup, Fault::Fail(FailureClass::OperationFailed, message));
                 self.pass_nights(1).await;
+            }
+
+            "the shop has PostgreSQL and uploads" => {
+                self.env = TestEnv::new().await;
+                self.ok(INIT).await;
+                applications::deploy(&self.env).await;
+            }
+            "a night passes, and a table is dropped" => {
+                let next = env.get("snapshotschedules/postgres")["status"]["nextSchedule"]["at"].take();
+                let next: Timestamp = serde_json::from_value(next).unwrap();
+                env.advance(&format!("{}s", next.duration_since(env.now()).as_secs() + 1))
+                    .await;
+                env.advance("9h").await;
+                env.set_files("data-postgres-0", &[("global/pg_control", 8 * KIB)]);
+            }
+            "staging may restore the backups of shop" => {
+                Box::pin(self.arrange("the namespace staging exists, and shop allows restores to it")).await;
+                self.ok(
+                    "init s3://my-bucket/shop --existing --password-file - --name shop-backups -n staging",
+                )
+                .await;
+            }
+            "the namespace shop is lost, and connected again" => {
+                env.delete("namespaces/shop");
+                env.advance("10m").await;
+                env.add_namespace("shop");
+                self.ok(&format!("{INIT} --existing")).await;
             }
 
             "eight more nights pass" => self.pass_nights(8).await,

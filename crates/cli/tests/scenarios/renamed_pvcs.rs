@@ -495,6 +495,7 @@ async fn pvc_that_a_protected_workload_gains_later_is_an_error_after_15_minutes(
         );
         env.advance("1h").await;
         add_pvc(&env, "uploads").await;
+        env.set_files("uploads", &[("1.png", 1)]);
         env.advance("10m").await;
         assert_eq!(env.findings("-A").await, WARNING);
         env.advance("6m").await;
@@ -541,6 +542,7 @@ async fn new_replica_is_an_error_only_if_its_policy_names_the_pvcs() {
         env.advance("1h").await;
         env.put(DB, json!({ "spec": { "replicas": 3 } }));
         env.settle().await;
+        env.set_files("data-db-2", &[("rows", 1)]);
         env.advance("16m").await;
         assert_eq!(env.findings("-A").await, expected);
 

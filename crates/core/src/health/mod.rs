@@ -8,6 +8,7 @@
 //! ends with a successful restore or a later backup. Damage ends when a later verification passes, or no Snapshot is
 //! `Vanished`. A changed database ends with a backup that has none, or when it is accepted. A backup is blocked while
 //! it waits for a user, or for longer than [`MAX_WAIT`]. Hooks are missing until they are added or that is accepted.
+//! Backups are empty until one has a file or that is accepted.
 
 mod databases;
 mod loss;
@@ -47,6 +48,7 @@ crate::causes! {
         TestFailing => RestoreTestFailed,
         HooksMissing => HooksMissing,
         Stopped => BackupsStopped,
+        Empty => BackupsEmpty,
         Inconsistent => DatabaseChanged,
     }
 }
@@ -74,6 +76,8 @@ pub struct Facts {
     pub held: Option<Evidence>,
     /// A database that changed during the newest backup, unless a user has accepted that.
     pub changed_database: Option<Evidence>,
+    /// The first backup, if none has a file and no user has accepted that.
+    pub empty: Option<Evidence>,
     /// `None` if no policy backs up the PVC.
     pub protection: Option<Protection>,
 }
@@ -272,9 +276,19 @@ impl Problem {
             (Kind::Stopped, _) => {
                 format!("Backups of PVC {pvc} stopped at {since:.0}. It no longer has a policy.")
             }
+            (Kind::Empty, _) => empty_warning(pvc),
             (Kind::Inconsistent, _) => inconsistency_warning(pvc, &self.evidence.doubts),
         }
     }
+}
+
+/// Says that the backups of `pvc` have no file, and names the usual cause.
+#[must_use]
+pub fn empty_warning(pvc: &str) -> String {
+    format!(
+        "No backup of PVC {pvc} has a file. Check that the application writes there: if its image declares a VOLUME \
+         below the PVC's mount path, mount the PVC at that path instead."
+    )
 }
 
 /// The health of one PVC.
@@ -343,6 +357,7 @@ pub fn evaluate(facts: &Facts, now: Timestamp) -> Health {
         if let Some(volume) = &facts.volume {
             health.report(Kind::TestFailing, protection.failed_test.clone());
             health.report(Kind::HooksMissing, protection.missing_hooks.clone());
+            health.warn(Kind::Empty, facts.empty.clone());
             health.warn(Kind::Inconsistent, facts.changed_database.clone());
             check_attempts(&mut health, facts, protection, now);
             check_age(&mut health, facts, volume, protection, now);

@@ -196,6 +196,7 @@ reasons! {
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and stays `Ready`.";
         HooksMissing: Error, Edit(Policy, "add spec.hooks"), "A policy was [recovered](../disaster-recovery.md#get-the-protection-back) without its hooks. It still backs up, but its backups can be inconsistent or have an old dump. Add the hooks, or run `kubectl holdfast accept policy/NAME`.";
         BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
+        BackupsEmpty: Warning, NoCommand, "No backup of the PVC has a file. Check that the application writes to the PVC: if its image declares a `VOLUME` below the mount path, the files there are on the node's disk. If the PVC is empty on purpose, run `kubectl holdfast accept pvc/NAME`, which gives it the label `kopiur.home-operations.com/empty-accepted`.";
         DatabaseChanged: Warning, NoCommand, "The PVC's newest backup may lack a sound copy of a database, a Git repository or a block device. The message names each one, with the cause and [a remedy](../database.md). If you do not need them, accept the warning.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no good backup for two scheduled runs and 15 minutes. A backup that may be inconsistent, or is dated in the future, does not count. Check the latest Snapshot.";
     }

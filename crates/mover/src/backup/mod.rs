@@ -359,6 +359,7 @@ impl Report {
                 .as_ref()
                 .map(|tag| tag.doubtful_databases.clone())
                 .unwrap_or_default(),
+            database: metadata.as_ref().and_then(|tag| tag.database),
             restore_needs_root: metadata.is_some_and(restore_needs_root),
             resolved: Some(Box::new(crate::resolve::describe(info))),
         };

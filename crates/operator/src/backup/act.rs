@@ -321,22 +321,16 @@ fn next_check(ctx: &Context, view: &SnapshotView, reason: Reason, now: Timestamp
         return until.map_or(Next::AwaitChange, |until| until.duration_since(now).into());
     }
 
-    if reason == Reason::WaitingForVolumeSnapshot {
-        // The wait can take hours, and a watch usually ends it, so the interval is 1% of the Snapshot's age.
-        let created = view
-            .metadata
-            .creation_timestamp
-            .as_ref()
-            .map_or(now, |time| time.0);
-        let seconds = now.duration_since(created).unsigned_abs().as_secs() / 100;
-        return Next::After(Duration::from_secs(seconds).clamp(FAST_POLL, SLOW_POLL));
-    }
-
-    if reason == Reason::WaitingForBackup && view.phase() == Some(SnapshotPhase::Running) {
-        Next::After(FAST_POLL)
-    } else {
-        Next::After(POLL)
-    }
+    // These waits can take seconds or hours, so the interval is 1% of the Snapshot's age.
+    let created = view.metadata.creation_timestamp.as_ref();
+    let age = created.map(|time| now.duration_since(time.0).unsigned_abs());
+    let interval = Duration::from_secs(age.unwrap_or_default().as_secs() / 100);
+    Next::After(match reason {
+        Reason::WaitingForVolumeSnapshot => interval.clamp(FAST_POLL, SLOW_POLL),
+        Reason::WaitingForBackup if view.phase() == Some(SnapshotPhase::Running) => FAST_POLL,
+        Reason::WaitingForBackup => interval.clamp(FAST_POLL, POLL),
+        _ => POLL,
+    })
 }
 
 /// The value of `status.resolved`.

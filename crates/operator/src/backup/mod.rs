@@ -9,6 +9,7 @@ pub mod exec;
 pub mod hooks;
 mod known;
 mod observe;
+mod order;
 pub mod overlap;
 mod progress;
 mod protection;

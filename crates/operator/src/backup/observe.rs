@@ -1,6 +1,6 @@
 //! Gathers the state needed to reconcile a Snapshot. Only pending and running backups cause API reads.
 
-use super::{decide, hooks, overlap, safety, split};
+use super::{decide, hooks, order, overlap, safety, split};
 use crate::cache::keys::{self, ObjectKey, TargetKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
@@ -164,8 +164,8 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
     require_valid(Reason::InvalidSpec, "", &errors)?;
 
     let workloads = Workloads::of(&ctx.client, &namespace);
-    let (key, policy) = active_policy(ctx, view, &workloads).await?;
-    let policy = select_target(ctx, view, &key, &policy)?;
+    let (key, whole_policy) = active_policy(ctx, view, &workloads).await?;
+    let policy = select_target(ctx, view, &key, &whole_policy)?;
     hooks::configured(ctx, view, &policy.spec)?;
 
     let repository = policy_repository(ctx, &key, &policy)?;
@@ -188,6 +188,15 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Result<BackupInputs, Star
     }
 
     require_ready(view, &repository)?;
+    Box::pin(order::check(
+        ctx,
+        view,
+        &whole_policy,
+        source.pvc(),
+        &repository,
+        &workloads,
+    ))
+    .await?;
     let identity = identity::of(&ctx.cache, &key, &policy).map_err(|error| {
         blocked(
             error.reason(),

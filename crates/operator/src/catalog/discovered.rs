@@ -210,6 +210,9 @@ pub fn ready_patch(
     if !listed.metadata.doubtful_databases.is_empty() {
         patch["stats"]["doubtfulDatabases"] = json!(listed.metadata.doubtful_databases);
     }
+    if let Some(kind) = listed.metadata.database {
+        patch["stats"]["database"] = json!(kind);
+    }
     if let Some(resolved) = &listed.metadata.resolved {
         patch["source"] = json!(crate::jobs::volumes::recorded::source(resolved));
     }

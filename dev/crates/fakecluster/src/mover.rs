@@ -9,7 +9,7 @@ use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_core::history::Provenance;
 use holdfast_core::restore::{Candidate, Choice, before_move, other_names, search};
 use holdfast_protocol::chunks::{self, ListedMetadata};
-use holdfast_protocol::metadata::{BackupMetadata, DoubtCause, PROTECTION_TAG, VolumeRead};
+use holdfast_protocol::metadata::{BackupMetadata, DatabaseKind, DoubtCause, PROTECTION_TAG, VolumeRead};
 use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{
     DELETED_EXAMPLES_LIMIT, Existing, ExpectedChanges, RestoreItem, SnapshotQuery,
@@ -319,6 +319,13 @@ impl Mover<'_> {
                 tag.record_doubt(name, DoubtCause::Busy);
             }
         }
+        let markers = [
+            ("pg_control", DatabaseKind::Server),
+            ("-wal", DatabaseKind::Embedded),
+        ];
+        tag.database = markers
+            .into_iter()
+            .find_map(|(end, kind)| self.files.keys().any(|name| name.ends_with(end)).then_some(kind));
         let backup = StoredBackup {
             id: id_of(&json!([self.spec.cluster, item.uid])),
             source: item.source.clone(),
@@ -338,7 +345,7 @@ impl Mover<'_> {
             "filesNew": backup.files.len(), "filesModified": 0, "filesUnchanged": 0,
             "firstOfSource": backups.iter().all(|other| other.source != backup.source),
             "changedDatabase": tag.changed_database, "doubtfulDatabases": tag.doubtful_databases,
-            "incomplete": tag.incomplete, "resolved": backup.resolved(),
+            "incomplete": tag.incomplete, "database": tag.database, "resolved": backup.resolved(),
         });
         backups.push(backup);
         success("backedUp", json!({ "taken": 1, "first": taken }))

@@ -60,13 +60,13 @@ pub fn plan(
     };
     check_central_movers(state, &reference, &pvc_names, method, &reads)?;
 
-    let selector = group.labels.clone().map(|match_labels| LabelSelector {
+    let selectors = group.labels.iter().cloned().map(|match_labels| LabelSelector {
         match_labels,
         ..LabelSelector::default()
     });
     let mut spec = SnapshotPolicySpec {
         repository: Some(reference.clone()),
-        sources: sources(selector, pvcs, &state.inventory.pvcs),
+        sources: sources(selectors, pvcs, &state.inventory.pvcs),
         copy_method: method,
         retention: Some(retention),
         ..fixed_settings()
@@ -242,8 +242,8 @@ fn consistency_notes(is_point_in_time: bool, volumes: usize) -> String {
     let mut notes = format!("{warning}\n");
     if volumes > 1 {
         notes.push_str(&format!(
-            "The {volumes} volumes are not captured at one instant. If the volumes of one pod must match, the policy \
-             needs VolumeSnapshots and hooks that pause the application (spec.hooks).\n"
+            "The {volumes} volumes are not captured at one instant, but databases come first. For one instant, the \
+             policy needs VolumeSnapshots and hooks that pause the application (spec.hooks).\n"
         ));
     }
     notes

@@ -4,6 +4,7 @@
 //! (`docs/design/plugin.md#setup-commands`).
 
 mod all;
+mod application;
 mod choose;
 mod create;
 #[cfg(test)]
@@ -47,13 +48,15 @@ use plan::{Plan, PolicyPlan};
 use restore_test::TestPlan;
 use state::NamespaceState;
 
-const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload. With --name, all arguments share one policy.
+const EXAMPLES: &str = "The policy and the schedule are named after the PVC or workload. Several workloads share the policy of the first,
+unless they need different settings. With --name, all arguments share one policy.
 To change them, repeat the command with other flags. Without flags, a deleted policy or schedule gets its recorded settings back.
 Repeating the command also adds a workload's new PVCs.
 
 Examples:
   kubectl holdfast protect wiki
   kubectl holdfast protect statefulset/db --schedule @hourly
+  kubectl holdfast protect statefulset/postgres deployment/web
   kubectl holdfast protect --all --keep daily=30,monthly=12
   kubectl holdfast protect --all -A
   kubectl holdfast protect deployment/wiki --test 'test -s /wiki/home.md'
@@ -163,7 +166,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let Plan {
         policies: mut plans,
         notes,
-    } = plan::for_groups(&state, args, &groups)?;
+    } = application::plan(&state, args, &groups)?;
     for note in &notes {
         flags.say(note)?;
     }
@@ -220,7 +223,7 @@ async fn consider_earlier_backups(
     }
 
     // Planning fails if a flag or target is invalid, which the user should learn before the wait.
-    let provisional = plan::for_groups(state, args, groups)?;
+    let provisional = application::plan(state, args, groups)?;
     let repository = provisional.policies.iter().find_map(PolicyPlan::adopts_from);
     if !wait_for_earlier_backups(connection, state, repository, args).await? {
         return Ok(None);
@@ -244,7 +247,7 @@ async fn check_admission(connection: &Connection, plans: &[PolicyPlan], tests: &
 
 fn plan_without_root(state: &mut NamespaceState, args: &Args, groups: &[Group]) -> Result<Vec<PolicyPlan>> {
     state.avoids_root = true;
-    Ok(plan::for_groups(state, args, groups)?.policies)
+    Ok(application::plan(state, args, groups)?.policies)
 }
 
 /// Brings back the recorded settings of the groups' stopped PVCs, and updates `state`. Returns the command's output if

@@ -148,6 +148,11 @@ pub struct Plan {
 /// A group's unprotected PVCs join an existing policy: the one that `--name` names, or else that of their workload. If no
 /// such policy exists, they get a new one. If the whole group is already protected, the flags update its policies.
 pub fn for_groups(state: &NamespaceState, args: &Args, groups: &[Group]) -> Result<Plan> {
+    with_new_settings(state, args, args, groups)
+}
+
+/// Like [`for_groups`], but a new policy gets the settings in `new`.
+pub fn with_new_settings(state: &NamespaceState, args: &Args, new: &Args, groups: &[Group]) -> Result<Plan> {
     let mut plans = Vec::new();
     let mut notes = Vec::new();
     // A PVC that the user names is protected even if its namespace is labelled as unprotected.
@@ -174,16 +179,16 @@ pub fn for_groups(state: &NamespaceState, args: &Args, groups: &[Group]) -> Resu
         };
 
         if existing.is_empty() && !pvcs.is_empty() {
-            let plan = create::plan(state, args, group, &pvcs)?;
+            let plan = create::plan(state, new, group, &pvcs)?;
             plan.check_readable(state)?;
             plans.push(plan);
         }
         for (name, policy) in existing {
-            let new = pvcs.iter().map(|pvc| pvc.name_any()).collect();
+            let added = pvcs.iter().map(|pvc| pvc.name_any()).collect();
             updates
                 .entry(name)
                 .or_default()
-                .add_group(state, policy, group, new);
+                .add_group(state, policy, group, added);
         }
     }
 

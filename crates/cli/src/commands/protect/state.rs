@@ -9,6 +9,7 @@ use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_cache::health::PvcState;
 use holdfast_core::command::Command;
 use holdfast_core::restore::FileAccess;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -192,6 +193,17 @@ impl NamespaceState {
         self.inventory
             .iter::<Snapshot>()
             .any(|s| snapshots::policy(s) == Some(policy) && snapshots::is_available(s))
+    }
+
+    /// Whether the policy has no restore point, or has none of a PVC that has a volume.
+    pub fn lacks_backups(&self, policy: &SnapshotPolicy) -> bool {
+        let name = policy.name_any();
+        let backups = self.inventory.iter::<Snapshot>();
+        let own = backups.filter(|s| snapshots::policy(s) == Some(&name) && snapshots::is_available(s));
+        let backed_up: BTreeSet<_> = own.map(snapshots::pvc).collect();
+        let is_bound = |pvc| self.pvc(pvc).is_some_and(|pvc| PvcState::of(pvc).is_bound);
+        let mut pvcs = policy.active_pvcs().into_iter();
+        backed_up.is_empty() || pvcs.any(|pvc| is_bound(pvc) && !backed_up.contains(&Some(pvc)))
     }
 
     pub fn has_running_backup(&self, policy: &str) -> bool {

@@ -103,8 +103,8 @@ fn stateful_set_is_selected_by_label_unless_a_replica_has_a_policy() {
         is_workload: true,
         name: "db".to_owned(),
         pvcs: vec!["db-0".to_owned(), "db-1".to_owned()],
-        labels: Some([("app".to_owned(), "db".to_owned())].into()),
-        other_volumes: Vec::new(),
+        labels: vec![[("app".to_owned(), "db".to_owned())].into()],
+        ..Group::default()
     };
     let mut state = state();
     let plans = plan(&state, "protect sts/db", set()).unwrap().policies;

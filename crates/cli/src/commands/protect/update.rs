@@ -86,7 +86,7 @@ pub fn plan(
             "\nA backup is still running. To watch it:\n    {status}"
         ));
     }
-    let needs_first_backup = !is_running && !state.has_backups(&name);
+    let needs_first_backup = !is_running && state.lacks_backups(current);
 
     Ok(PolicyPlan {
         takes_backup: !new.suspend && !may_prune && (policy.changes() || needs_first_backup),

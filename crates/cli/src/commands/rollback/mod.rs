@@ -12,14 +12,12 @@ mod leftovers;
 mod lock;
 mod permissions;
 mod plan;
+mod rest;
 pub mod select;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
-
 use anyhow::{Result, ensure};
-use holdfast_api::SnapshotPolicy;
 use holdfast_core::command::Command;
 use jiff::SignedDuration;
 use kube::ResourceExt as _;
@@ -29,13 +27,13 @@ use self::execute::Rollback;
 use self::leftovers::Leftovers;
 use self::lock::Lock;
 use self::plan::VolumePlan;
+use self::rest::Rest;
 use self::select::Volume;
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::runs;
 use crate::backups::selection::Selection;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
-use crate::client::objects;
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::transcript::{self, tell};
@@ -45,6 +43,7 @@ const EXAMPLES: &str = "Examples:
   kubectl holdfast rollback wiki --at 2d           # all PVCs of the policy, to the last run that is two days old
   kubectl holdfast rollback db --pvc data-db-1     # one of the policy's PVCs
   kubectl holdfast rollback snapshot/wiki-x7k2p    # to one backup; a safety backup undoes its rollback
+  kubectl holdfast rollback web postgres --at 2h   # two policies in one stop
   kubectl holdfast rollback snapshot/a snapshot/b  # two PVCs in one stop";
 
 #[derive(Debug, clap::Args)]
@@ -52,8 +51,8 @@ const EXAMPLES: &str = "Examples:
 pub struct Args {
     #[command(flatten)]
     backup: Selection,
-    /// The backups of further PVCs, which are rolled back in the same stop.
-    #[arg(value_name = "SNAPSHOT", conflicts_with_all = ["at", "pvc", "repository"])]
+    /// Further policies, workloads, PVCs or Snapshots, which are rolled back in the same stop.
+    #[arg(value_name = "OTHER", conflicts_with_all = ["pvc", "repository"])]
     others: Vec<String>,
     /// Replace the files of this existing PVC instead of the one that was backed up, as after a PVC was renamed.
     #[arg(long, value_name = "PVC", conflicts_with = "others")]
@@ -98,7 +97,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     planned.suggest_single_files(&args.user);
 
     let pvcs = execute::pvcs(&planned.plans).join(", ");
-    let question = match planned.other_pvcs.as_slice() {
+    let question = match planned.rest.pvcs.as_slice() {
         [] => format!("Roll back {pvcs}?"),
         others => format!(
             "Roll back {pvcs}, and keep the current data of {}?",
@@ -126,7 +125,7 @@ pub struct Planned<'a> {
     run: RollbackRun,
     lock: Lock<'a>,
     plans: Vec<VolumePlan>,
-    other_pvcs: Vec<String>,
+    rest: Rest,
     workloads: Vec<Workload>,
     leftovers: Leftovers,
     deadline: Option<Instant>,
@@ -162,12 +161,11 @@ pub async fn plan<'a>(
     let plans = plan::volumes(connection, options, &run.id, volumes, &workloads).await?;
     permissions::check_admission(connection, &workloads, &plans).await?;
 
-    let policies = objects::list::<SnapshotPolicy>(connection, Some(&connection.namespace), None).await?;
     let chosen = plans.iter().map(|plan| &plan.volume.source.selection);
     Ok(Planned {
         connection,
         run: chosen.fold(run, RollbackRun::with_backup),
-        other_pvcs: other_pvcs(&plans, &workloads, &policies),
+        rest: Rest::find(connection, &plans, &workloads).await?,
         lock,
         plans,
         workloads,
@@ -231,7 +229,7 @@ impl Planned<'_> {
             self.deadline,
         )
         .await?;
-        rollback.run().await
+        Ok(rollback.run().await? + &self.rest.report())
     }
 
     /// Prints what the rollback will do.
@@ -243,12 +241,8 @@ impl Planned<'_> {
             leftovers,
             ..
         } = self;
-        if !self.other_pvcs.is_empty() {
-            transcript::warn(&format!(
-                "the application's other PVCs keep their current data: {}.",
-                self.other_pvcs.join(", ")
-            ));
-        }
+        self.rest.warn();
+        rest::compare_times(plans);
 
         for plan in plans {
             effects::describe(plan, &connection.namespace);
@@ -324,18 +318,4 @@ fn reject_dump(volume: &Volume) -> Result<()> {
                 .namespace(policy.namespace().unwrap_or_default())
         ),
     ))
-}
-
-/// The protected PVCs that are not rolled back, although they share a policy or a workload with one that is.
-fn other_pvcs(plans: &[VolumePlan], workloads: &[Workload], policies: &[SnapshotPolicy]) -> Vec<String> {
-    let mut others: BTreeSet<&str> = policies.iter().flat_map(|policy| policy.active_pvcs()).collect();
-    others.retain(|pvc| workloads.iter().any(|workload| workload.uses(pvc)));
-    let in_place = plans.iter().filter(|plan| plan.volume.other_target().is_none());
-    for policy in in_place.filter_map(|plan| plan.volume.source.policy.as_ref()) {
-        others.extend(policy.active_pvcs());
-    }
-    for Volume { pvc, source, .. } in plans.iter().map(|plan| &plan.volume) {
-        others.retain(|other| other != pvc && source.pvc.as_deref() != Some(*other));
-    }
-    others.into_iter().map(str::to_owned).collect()
 }

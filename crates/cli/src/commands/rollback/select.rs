@@ -1,6 +1,6 @@
 //! Selects the PVCs of a rollback, and the backup for each of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::Snapshot;
@@ -54,9 +54,9 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
         ..
     } = args;
     let deadline = args.timeout.and_then(submit::deadline);
-    let mut proposals = propose(connection, selection, deadline).await?;
-    for name in others {
-        proposals.extend(propose(connection, &Selection::named(name), deadline).await?);
+    let mut proposals = Vec::new();
+    for selection in selections(connection, args).await? {
+        proposals.extend(propose(connection, &selection, deadline).await?);
     }
 
     // No choice of a backup helps while a PVC is being deleted.
@@ -92,6 +92,43 @@ pub async fn volumes(connection: &Connection, args: &Args) -> Result<Vec<Volume>
             .for_each(|source| warn_about_member(source, selection.at));
     }
     distinct_volumes(connection, sources, to).await
+}
+
+/// A selection for each argument. Workloads that together have all PVCs of a policy stand for it, and so get one run.
+async fn selections(connection: &Connection, args: &Args) -> Result<Vec<Selection>> {
+    let mut sources: Vec<_> = [&args.backup.source]
+        .into_iter()
+        .chain(&args.others)
+        .cloned()
+        .collect();
+    if sources.len() > 1 {
+        let mut found = Vec::new();
+        for source in &sources {
+            found.push(Selection::named(source).policies_of_workload(connection).await?);
+        }
+        let named: BTreeSet<_> = found
+            .iter()
+            .flatten()
+            .flat_map(|it| &it.pvcs)
+            .flatten()
+            .map(String::as_str)
+            .collect();
+        for (source, policies) in sources.iter_mut().zip(&found) {
+            if let [only] = &policies[..]
+                && only.policy.active_pvcs().iter().all(|pvc| named.contains(pvc))
+            {
+                *source = format!("policy/{}", only.policy.name_any());
+            }
+        }
+    }
+
+    let mut seen = BTreeSet::new();
+    sources.retain(|source| seen.insert(source.clone()));
+    let selection = |source| Selection {
+        source,
+        ..args.backup.clone()
+    };
+    Ok(sources.into_iter().map(selection).collect())
 }
 
 /// The command that rolls back to these `backups`.

@@ -166,6 +166,7 @@ async fn confirmation_says_that_a_whole_block_volume_is_overwritten() {
         json!({ "spec": { "volumeMode": "Block" } }),
     );
     env.put("deployments/wiki", json!({ "spec": { "replicas": 0 } }));
+    env.settle().await;
     env.ok("backup wiki").await;
     for line in [ROLLBACK, "restore wiki --overwrite --dry-run"] {
         let output = env.run(line).await;

@@ -231,6 +231,10 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
                 let accept = Step::new(Command::new("accept").object(policy), "or, if it needs no hooks");
                 [kubectl::edit(policy, "add spec.hooks"), accept]
             })),
+        Some(Kind::Empty) => {
+            let accept = Command::new("accept").object(&volume.pvc());
+            finding.with([Step::new(accept, "if the PVC is empty on purpose")])
+        }
         Some(Kind::TestFailing) => restore_tests::explain_failure(index.inventory, finding, problem),
         Some(kind) if kind == Kind::Inconsistent || (kind == Kind::Late && is_busy) => {
             let note = "add hooks that pause the application, or that write a dump, and exclude what they dump";

@@ -61,7 +61,8 @@ impl Volume<'_> {
             ProblemSeverity::Warning if self.is_being_listed(index) => self.state_without_problem(index),
             // A suspension is no problem at first, and must not be hidden by a warning about an earlier backup.
             ProblemSeverity::Warning
-                if urgent.reason == Reason::DatabaseChanged && self.is_suspended(index) =>
+                if matches!(kind(urgent), Some(Kind::Empty | Kind::Inconsistent))
+                    && self.is_suspended(index) =>
             {
                 self.state_without_problem(index)
             }
@@ -138,6 +139,7 @@ fn label(problem: &Problem) -> &str {
         Some(Kind::HooksMissing) => "Hooks missing",
         Some(Kind::Stopped) if cause(problem) == Some(Reason::Suspended) => "Suspended",
         Some(Kind::Stopped) => "Stopped",
+        Some(Kind::Empty) => "Empty",
         Some(Kind::Inconsistent) => "May be inconsistent",
         None => &problem.reason,
     }

@@ -29,7 +29,7 @@ use crate::restore::Handle;
 use crate::threads::Threads;
 use crate::{BackupRequest, EngineError, fs_type};
 use capture::Room;
-use holdfast_protocol::metadata::{BackupMetadata, DoubtCause, VolumeRead};
+use holdfast_protocol::metadata::{BackupMetadata, DatabaseKind, DoubtCause, VolumeRead};
 use jiff::Timestamp;
 use parts::Kind;
 use postgres::Replay;
@@ -76,6 +76,7 @@ pub(crate) struct Findings {
     doubts: Vec<(PathBuf, DoubtCause)>,
     /// Whether a database was written while the engine read it.
     has_written_database: bool,
+    database: Option<DatabaseKind>,
 }
 
 impl Findings {
@@ -83,9 +84,8 @@ impl Findings {
         if self.has_written_database {
             changes::record_written_database(&mut request.tags);
         }
-        if let Some(mut metadata) =
-            BackupMetadata::from_tags(&request.tags).filter(|_| !self.doubts.is_empty())
-        {
+        if let Some(mut metadata) = BackupMetadata::from_tags(&request.tags) {
+            metadata.database = self.database;
             for (path, cause) in &self.doubts {
                 metadata.record_doubt(&display(&request.read_from, path), *cause);
             }
@@ -177,6 +177,17 @@ impl Volume<'_> {
     }
 }
 
+/// The kind of the volume's database that a run captures first.
+fn database_kind(root: &Path, surveyed: &Surveyed, watch: &Watch<'_>) -> Option<DatabaseKind> {
+    let parts = parts::recognize(root, &surveyed.markers, watch);
+    let kinds = parts.into_iter().filter_map(|(_, kind)| match kind {
+        Kind::Postgres | Kind::Server => Some(DatabaseKind::Server),
+        Kind::Manifest | Kind::Sqlite => Some(DatabaseKind::Embedded),
+        Kind::Git | Kind::Rest => None,
+    });
+    kinds.min()
+}
+
 /// Whether the request reads a CSI snapshot or clone, which nothing changes.
 pub(crate) fn is_copy(request: &BackupRequest) -> bool {
     let read = BackupMetadata::from_tags(&request.tags).and_then(|tag| tag.read);
@@ -234,6 +245,7 @@ pub(crate) fn read(
         volume.walk = unless_emptied(walked?)?;
 
         volume.watch.finish();
+        findings.database = database_kind(root, surveyed, &volume.watch);
         findings.has_written_database =
             !volume.watch.changed.is_empty() || replayed.values().any(|patch| !patch.slots.is_empty());
         let time = if request.is_paused {
@@ -250,6 +262,7 @@ pub(crate) fn read(
         )?
     } else {
         unless_emptied(read(None)?)?;
+        findings.database = database_kind(root, surveyed, &Watch::start(files));
         let directories: Vec<_> = surveyed
             .markers
             .iter()

@@ -4,6 +4,7 @@
 //! *leader*, runs the hooks, creates the VolumeSnapshots of the other *members*, and gives them the result. The members
 //! only wait, so none of them can keep the application paused (`docs/design/backups.md#hooks`).
 
+use super::start::commands;
 use super::{pods, status};
 use crate::backup::act::has_reason;
 use crate::backup::exec::Placement;
@@ -14,7 +15,7 @@ use crate::jobs::{BackupVolume, Owner, StartError};
 use crate::repository_state::snapshot_status::update;
 use crate::targets;
 use holdfast_api::conditions::{self, HOOKS_SUCCEEDED};
-use holdfast_api::hooks::{HooksStatus, WorkloadExec};
+use holdfast_api::hooks::{Hooks, HooksStatus, WorkloadExec};
 use holdfast_api::names::RUN_LABEL;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::Reason;
@@ -87,6 +88,24 @@ impl Group {
             self.awaited = Some(pvc.to_owned());
         }
     }
+}
+
+/// Those of `pvcs` whose VolumeSnapshots are taken between the same hooks as that of `own`.
+pub async fn sharing<'a>(
+    ctx: &Context,
+    namespace: &str,
+    hooks: &Hooks,
+    own: &str,
+    pvcs: &[&'a str],
+) -> Result<Vec<&'a str>, Error> {
+    let running = pods::running(ctx, namespace).await?;
+    let all = [commands(&hooks.before_snapshot), commands(&hooks.after_snapshot)].concat();
+    let own_pods = hook_pods(&all, &running, own);
+    Ok(pvcs
+        .iter()
+        .copied()
+        .filter(|pvc| hook_pods(&all, &running, pvc) == own_pods)
+        .collect())
 }
 
 /// The name of the pod in which each hook runs for the backup of `pvc`.

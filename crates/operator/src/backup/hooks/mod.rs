@@ -14,6 +14,7 @@ mod pods;
 mod start;
 mod watch;
 
+pub(super) use group::sharing;
 pub(super) use start::before;
 pub use watch::watch_volume_snapshots;
 

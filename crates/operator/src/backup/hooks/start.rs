@@ -94,7 +94,7 @@ fn remaining_delay(previous: &HooksStatus, now: Timestamp) -> Option<SignedDurat
     remaining.is_positive().then_some(remaining)
 }
 
-fn commands(hooks: &[Hook]) -> Vec<WorkloadExec> {
+pub(super) fn commands(hooks: &[Hook]) -> Vec<WorkloadExec> {
     hooks.iter().filter_map(command).collect()
 }
 

@@ -674,6 +674,7 @@ fn stats(taken: &TakenSnapshot) -> Stats {
         unapplied_ignore_files: taken.unapplied_ignore_files.clone(),
         changed_database: taken.changed_database.clone(),
         doubtful_databases: taken.doubtful_databases.clone(),
+        database: taken.database,
     }
 }
 

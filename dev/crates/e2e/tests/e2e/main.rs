@@ -3,6 +3,7 @@
 //! Run them with `cargo xtask test --only e2e`.
 //! Scenarios outside [`serial`] run in parallel, each in its own namespaces.
 
+mod application;
 mod authorization;
 mod backup;
 mod barrier;

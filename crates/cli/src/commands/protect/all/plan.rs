@@ -104,7 +104,32 @@ impl NamespacePlan {
             }
         }
 
+        self.suggest_applications();
         self.plan_first_backups(args);
+    }
+
+    /// Names the workloads of each Helm release that gets a new policy. Only the user knows whether their data must match.
+    fn suggest_applications(&mut self) {
+        let mut releases = BTreeMap::<_, (Vec<_>, bool)>::new();
+        for group in self.workloads.iter().filter(|group| !group.pvcs.is_empty()) {
+            if let Some((release, workload)) = &group.release {
+                let (workloads, is_new) = releases.entry(release).or_default();
+                workloads.push(workload);
+                let mut planned = self.policies.iter().flat_map(|plan| &plan.pvcs);
+                *is_new |= planned.any(|pvc| group.pvcs.contains(pvc));
+            }
+        }
+
+        for (release, (workloads, is_new)) in releases {
+            if is_new && workloads.len() > 1 {
+                self.notes.push(format!(
+                    "The workloads of Helm release {} get separate policies, which back up at different times. If their \
+                     data must match, protect them together:\n    {}",
+                    printable(release),
+                    Command::new("protect").args(workloads).namespace(&self.state.namespace)
+                ));
+            }
+        }
     }
 
     /// Adds the existing policies that an earlier `protect` left without a backup.
@@ -113,7 +138,7 @@ impl NamespacePlan {
         for policy in state
             .inventory
             .iter()
-            .filter(|policy| lacks_first_backup(state, policy))
+            .filter(|policy| lacks_first_backup(state, args, policy))
         {
             let name = policy.name_any();
             if self.policies.iter().any(|planned| planned.name() == name) {
@@ -305,9 +330,12 @@ fn inherit(state: &NamespaceState, first: &SnapshotPolicy, args: &mut Args) {
 
 /// Whether the policy is in the state that an interrupted or failed `protect` leaves behind. If its PVCs have earlier
 /// backups, a recovery may be in progress, and a backup of an empty volume would become the newest.
-fn lacks_first_backup(state: &NamespaceState, policy: &SnapshotPolicy) -> bool {
+fn lacks_first_backup(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> bool {
     let pvcs: Vec<_> = policy.reported_pvcs().into_iter().map(str::to_owned).collect();
-    !state.has_backups(&policy.name_any())
+    // The CronJob would repeat the run for as long as one PVC fails, and displace the backups of the others.
+    let is_left_to_schedule = args.unattended.is_some() && state.has_backups(&policy.name_any());
+    state.lacks_backups(policy)
+        && !is_left_to_schedule
         && !policy.spec.suspend
         && policy.metadata.deletion_timestamp.is_none()
         && Manager::of(&policy.metadata).is_none()

@@ -17,8 +17,7 @@ fn workload(name: &str, pvcs: &[&str]) -> Group {
         name: name.to_owned(),
         pvcs: pvcs.iter().map(|pvc| (*pvc).to_owned()).collect(),
         is_workload: true,
-        labels: None,
-        other_volumes: Vec::new(),
+        ..Group::default()
     }
 }
 

@@ -19,9 +19,9 @@ use super::takeover::{self, Takeover};
 use super::tally::Subject;
 use super::wait::Waiter;
 use super::{overwrite, restores};
-use crate::backups::larger_pvc;
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::runs::{self, Outcome, Run as _};
+use crate::backups::{dumps, larger_pvc};
 use crate::client::any_object::AnyObject;
 use crate::client::patch::RequestMode;
 use crate::client::{MANAGER, objects};
@@ -42,6 +42,8 @@ struct Execution<'a> {
     requests: Semaphore,
     rollbacks: Semaphore,
     finished: RefCell<Vec<Restore>>,
+    /// The titles of the new PVCs that may have a dump. A rollback names its own.
+    dumps: RefCell<Vec<String>>,
     report: RefCell<Report>,
 }
 
@@ -62,6 +64,7 @@ pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Report> 
         requests: Semaphore::new(PARALLEL_NAMESPACES),
         rollbacks: Semaphore::new(PARALLEL_ROLLBACKS),
         finished: RefCell::default(),
+        dumps: RefCell::default(),
         report: RefCell::default(),
     };
 
@@ -79,6 +82,9 @@ pub async fn run(recovery: &Recovery<'_>, plans: &[Plan<'_>]) -> Result<Report> 
     };
     let state = || (recovery.tally.handled() - before, execution.waiter.message());
     progress::overall("Restoring", total, state, work).await?;
+    if let Some(note) = dumps::note(&execution.dumps.take()) {
+        transcript::warn(&note);
+    }
 
     if flags.output.is_structured() {
         output::print(&flags.report(&execution.finished.take())?)?;
@@ -226,6 +232,11 @@ impl Execution<'_> {
         let counter = if is_done { &tally.restored } else { &tally.started };
         counter.update(|count| count + 1);
         self.finished.borrow_mut().push(restore);
+        if step.may_have_dump() {
+            self.dumps
+                .borrow_mut()
+                .push(self.recovery.layout.title(plan.name(), pvc));
+        }
         is_done.then_some(pvc)
     }
 

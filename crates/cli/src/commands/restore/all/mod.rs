@@ -76,6 +76,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         &recovery.storage,
         recovery.layout,
     ))?;
+    for plan in &plans {
+        overwrite::warn_about_other_pvcs(&recovery, plan).await;
+    }
 
     if args.flags.dry_run.is_some() {
         questions::confirm_settings(&mut recovery, &plans)?;

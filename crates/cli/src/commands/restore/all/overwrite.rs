@@ -18,6 +18,7 @@ use crate::recovery::choice::Choice;
 use crate::recovery::plan::{Action, Plan};
 use crate::recovery::protection;
 use crate::rollbacks::workload::{self, Workload};
+use crate::terminal::transcript;
 
 /// PVCs that share workloads, and the titles of those workloads.
 #[derive(Default)]
@@ -51,6 +52,30 @@ pub async fn applications<'p, 'a>(connection: &Connection, plan: &'p Plan<'a>) -
         .into_iter()
         .map(|application| application.choices)
         .collect()
+}
+
+/// Names the PVCs that stay as they are although the plan would stop their workloads.
+pub async fn warn_about_other_pvcs(recovery: &Recovery<'_>, plan: &Plan<'_>) {
+    let pvcs: Vec<_> = plan
+        .choices(Action::overwrites)
+        .iter()
+        .map(|choice| choice.pvc)
+        .collect();
+    if pvcs.is_empty() {
+        return;
+    }
+
+    // The rollback reports an error that lasts.
+    let workloads = workload::find(&recovery.connection.in_namespace(plan.name()), &pvcs).await;
+    let is_stopped = |pvc: &str| workloads.iter().flatten().any(|workload| workload.uses(pvc));
+    let names = plan.objects.pvcs.iter().map(|pvc| pvc.name_any());
+    let others = names.filter(|pvc| is_stopped(pvc) && !pvcs.contains(&pvc.as_str()));
+    let titles: Vec<_> = others
+        .map(|pvc| recovery.layout.title(plan.name(), &pvc))
+        .collect();
+    if let Some(note) = workload::other_pvcs_note(&titles) {
+        transcript::warn(&note);
+    }
 }
 
 /// Rolls back the PVCs of one application, with all checks and refusals of `rollback`. Returns that command's output.

@@ -93,6 +93,30 @@ async fn hooks_run_once_around_all_volume_snapshots_of_a_run() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn volume_snapshot_of_a_database_comes_first_unless_the_volumes_share_hooks() {
+    for has_hooks in [false, true] {
+        let test = Test::freezing("Snapshot").with_sources(BOTH);
+        let server = &test.fixture.server;
+        pod(&test.fixture, "db", json!({}), "logs", "Running");
+        let owner = json!({ "apiVersion": "apps/v1", "kind": "StatefulSet", "name": "db", "uid": "set" });
+        server.edit(&format!("{PODS}/db"), |pod| {
+            pod["metadata"]["ownerReferences"] = json!([owner])
+        });
+        if !has_hooks {
+            server.edit(&policy_path(), |policy| policy["spec"]["hooks"] = Value::Null);
+        }
+
+        test.settle().await;
+        assert_eq!(test.capture("data"), has_hooks);
+        assert!(test.capture("logs"));
+        test.settle().await;
+        assert_eq!(test.capture("data"), !has_hooks);
+        assert_eq!(test.settle().await, if has_hooks { "freeze thaw" } else { "" });
+        assert_eq!(test.jobs(), 2);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn blocked_member_is_awaited_before_the_pause_and_reports_its_later_capture() {
     let mut test = Test::freezing("Snapshot").with_sources(BOTH);
     test.fixture.server.remove(&format!("{PVCS}/logs"));
