@@ -88,7 +88,7 @@ pub const KINDS: &[(&str, &str)] = &[(
 )];
 
 /// The unsupported fields of `kind` without which an object still works. The Rust types lack them, so the operator ignores
-/// them. The CRDs keep a stored value, so that `doctor` can warn about it, and reject a new one.
+/// them. The CRDs keep a stored value, so that `doctor` can warn about it, and reject the field in other objects.
 #[must_use]
 pub fn ignored(kind: &str) -> &'static [Unsupported] {
     match kind {

@@ -420,6 +420,14 @@ async fn stored_object_with_a_refused_value_stays_editable() {
             json!({ "backend": { "s3": { "region": "eu" } } }),
         ),
         (
+            "SnapshotPolicy",
+            json!({
+                "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "c" } }],
+                "trigger": { "manual": "v1", "concurrency": "Forbid" },
+            }),
+            json!({ "suspend": true }),
+        ),
+        (
             "Maintenance",
             json!({
                 "repository": { "name": "r" }, "readiness": { "mode": "RunOutcome" },
@@ -457,15 +465,15 @@ async fn stored_object_with_a_refused_value_stays_editable() {
                 None
             );
         }
-        if kind == "Maintenance" {
-            let patch = json!({ "spec": { "readiness": { "mode": "Reconciled" } } });
+        if object["spec"]["trigger"].is_object() {
+            let patch = json!({ "spec": { "trigger": { "manual": "v2" } } });
             let refusal = server
                 .send("PATCH", &url, "application/merge-patch+json", &patch)
                 .await;
             assert!(
                 refusal
                     .expect("a new value is refused")
-                    .contains("spec.readiness is not supported")
+                    .contains("spec.trigger is not supported")
             );
         }
         assert_eq!(

@@ -667,7 +667,7 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.readiness is not supported by this release: remove the field, and use the chart's alerts"
                   optionalOldSelf: true
-                  rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                  rule: oldSelf != null && oldSelf.hasValue()
               repository:
                 description: Repository to maintain. Immutable.
                 properties:

@@ -663,7 +663,7 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.concurrency.maxConcurrentVerifyJobs is not supported by this release: rename it to maxConcurrentVerifications"
                       optionalOldSelf: true
-                      rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                      rule: oldSelf != null && oldSelf.hasValue()
                 type: object
               create:
                 description: >-

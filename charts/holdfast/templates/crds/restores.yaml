@@ -810,7 +810,7 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.policy.onRepositoryUnavailable is not supported by this release: a restore waits for its repository; limit the attempts of its Job with spec.failurePolicy"
                       optionalOldSelf: true
-                      rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                      rule: oldSelf != null && oldSelf.hasValue()
                   repositoryRetry:
                     description: Not supported.
                     type: object
@@ -818,7 +818,7 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.policy.repositoryRetry is not supported by this release: a restore waits for its repository; limit the attempts of its Job with spec.failurePolicy"
                       optionalOldSelf: true
-                      rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                      rule: oldSelf != null && oldSelf.hasValue()
                   waitTimeout:
                     description: >-
                       How long after creation to wait for a matching backup, such as `5m`. By

@@ -1130,7 +1130,7 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.readiness is not supported by this release: Ready does not show whether backups succeed; to gate a change on a backup, wait for a Snapshot"
                   optionalOldSelf: true
-                  rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                  rule: oldSelf != null && oldSelf.hasValue()
               repositories:
                 description: >-
                   Repositories that each receive an independent backup of every source. Replaces
@@ -1434,12 +1434,20 @@ spec:
                 type: boolean
               trigger:
                 description: Not supported.
+                properties:
+                  manual:
+                    description: Not supported.
+                    type: string
+                    x-kubernetes-validations:
+                    - message: "spec.trigger is not supported by this release: it starts no backup; create a Snapshot and wait for it, or run kubectl holdfast backup"
+                      optionalOldSelf: true
+                      rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
                 x-kubernetes-validations:
                 - message: "spec.trigger is not supported by this release: it starts no backup; create a Snapshot and wait for it, or run kubectl holdfast backup"
                   optionalOldSelf: true
-                  rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                  rule: oldSelf != null && oldSelf.hasValue()
               upload:
                 description: How files are read and checked for changes.
                 nullable: true

@@ -155,7 +155,7 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.readiness is not supported by this release: Ready does not show whether backups succeed; to gate a change on a backup, wait for a Snapshot"
                   optionalOldSelf: true
-                  rule: oldSelf != null && oldSelf.hasValue() && oldSelf.value() == self
+                  rule: oldSelf != null && oldSelf.hasValue()
               schedule:
                 description: When backups run.
                 properties:

@@ -238,12 +238,22 @@ fn reject_field(schema: &mut Value, field: &Unsupported) {
     );
 }
 
-/// Adds a field that the Rust type lacks, with a rule that accepts only the stored value.
+/// Adds a field that the Rust type lacks, with a rule that accepts it only in an object that already has it.
 fn reject_new_values(schema: &mut Value, field: &Unsupported) {
-    let mut child = shape(field.shape);
-    child["description"] = json!(NOT_SUPPORTED);
-    child["x-kubernetes-validations"] =
-        json!([{ "rule": syntax::UNCHANGED, "message": field.message(), "optionalOldSelf": true }]);
+    let rejecting = |of: Shape, rule: &str| {
+        let mut node = shape(of);
+        node["description"] = json!(NOT_SUPPORTED);
+        node["x-kubernetes-validations"] =
+            json!([{ "rule": rule, "message": field.message(), "optionalOldSelf": true }]);
+        node
+    };
+
+    // The API server finds no two free-form objects equal, so their contents cannot be compared.
+    let mut child = rejecting(field.shape, "oldSelf != null && oldSelf.hasValue()");
+    if field.field == "trigger" {
+        // A new value asks for a backup, and must not seem to have started one.
+        child["properties"]["manual"] = rejecting(Shape::String, syntax::UNCHANGED);
+    }
     node(schema, field.parent).expect("a parent")["properties"][field.field] = child;
 }
 

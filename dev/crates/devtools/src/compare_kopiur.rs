@@ -83,7 +83,8 @@ fn compare(path: &str, theirs: &Value, ours: &Value, found: &mut BTreeSet<String
         return;
     }
     // Unsupported and free-form objects.
-    if ours["x-kubernetes-preserve-unknown-fields"] == true && ours["properties"].is_null() {
+    let is_free_form = ours["x-kubernetes-preserve-unknown-fields"] == true && ours["properties"].is_null();
+    if is_free_form || ours["description"] == "Not supported." {
         return;
     }
 
@@ -118,7 +119,7 @@ mod tests {
         fields["sources"]["items"]["properties"]["tape"] = json!({ "type": "string" });
         fields["suspend"]["type"] = json!("object");
         fields["copyMethod"]["enum"] = json!(["Direct", "Tape"]);
-        fields["trigger"]["properties"]["manual"] = json!({ "type": "string" });
+        fields["trigger"]["properties"]["concurrency"] = json!({ "type": "string" });
         assert_eq!(
             differences(&crds).into_iter().collect::<Vec<_>>(),
             [
