@@ -104,9 +104,11 @@ impl Cozystack {
         }
     }
 
-    /// Applies the default strategies and the BackupClass `cozy-default`.
-    pub async fn install_strategies(&self) {
-        let bucket = format!("--set=backupStorage.bucketNameOverride={BUCKET}");
+    /// Applies the default strategies and the BackupClasses `cozy-default` and `snapshot`.
+    pub async fn install_strategies(&self, endpoint: &str) {
+        let bucket = format!(
+            "--set=backupStorage.bucketNameOverride={BUCKET},backupStorage.endpoint={endpoint},snapshot.enabled=true"
+        );
         for object in self.render("system/backupstrategy-controller", &[&bucket]).await {
             if object["apiVersion"]
                 .as_str()
@@ -262,10 +264,19 @@ impl Cozystack {
             .expect(name);
     }
 
-    /// Deletes a namespace's Backups and waits for Cozystack to remove its finalizers.
+    /// Deletes a namespace's Backups and waits for Cozystack to remove its finalizers. Their data stays in the bucket.
     pub async fn delete_backups(&self, namespace: &str) {
         let backups = self.api((BACKUPS, "Backup"), namespace).await;
         let all = ListParams::default();
+        // The drivers' own cleanup needs credentials and pods, which this installation lacks.
+        let skip = json!({ "metadata": { "annotations": { "backups.cozystack.io/skip-artifact-cleanup": "true" } } });
+        for backup in backups.list(&all).await.expect("listed") {
+            let name = backup.metadata.name.expect("a name");
+            let annotated = backups
+                .patch(&name, &PatchParams::default(), &Patch::Merge(&skip))
+                .await;
+            assert!(annotated.is_ok() || backups.get_opt(&name).await.expect("read").is_none());
+        }
         backups
             .delete_collection(&DeleteParams::default(), &all)
             .await

@@ -4,6 +4,7 @@
 //! is a command that runs its Plan, backup strategy and tenant quota controllers in the foreground against
 //! `$KUBECONFIG`. Needs `helm` and `weed` in `PATH`.
 
+mod drivers;
 mod installation;
 mod operators;
 mod tenants;
@@ -59,14 +60,14 @@ impl Scenario {
     async fn start(limits: Value) -> Self {
         let cozystack = Box::pin(Cozystack::start(limits)).await;
         let server = Seaweed::start(SECRET);
-        cozystack.install_strategies().await;
+        let endpoint = format!("http://{}", server.address);
+        cozystack.install_strategies(&endpoint).await;
         operators::deploy(&cozystack).await;
         let keys = json!({ "stringData": { "accessKey": "key-id", "secretKey": SECRET } });
         cozystack.apply(("v1", "Secret"), ROOT, "bucket", keys).await;
         let namespace = cozystack.tenant.namespace();
         let webhook = Webhook::open(&cozystack.tenant, &[namespace, &format!("{namespace}-{CHILD}")]).await;
         webhook.until(true).await;
-        let endpoint = format!("http://{}", server.address);
         let bucket = AmazonS3Builder::new()
             .with_endpoint(&endpoint)
             .with_allow_http(true)
@@ -292,11 +293,11 @@ async fn child_usage_reduces_parent_allocation_within_a_minute() {
         "{message}"
     );
 
-    // Any quota of its own takes the child out of Cozystack's pool, but its backups still count against the parent.
+    // Cozystack has a pool for each resource, so a quota on pods leaves the child in the pool for backups.
     cozystack
         .apply_tenant(&parent.namespace, "dev", json!({ "pods": "5" }))
         .await;
-    until_quota(parent, DECLARED, "/status/used", SIZE, 10 << 30).await;
+    until_quota(parent, ALLOCATED, "/spec/hard", SIZE, 0).await;
     webhook.until(false).await;
     cozystack.delete_backups(&child.namespace).await;
     child.end().await;

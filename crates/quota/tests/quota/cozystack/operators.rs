@@ -49,8 +49,8 @@ pub static DRIVERS: [Driver; 8] = [
     driver("Velero", "VMDisk", ("velero.io/v1", "Backup"), None),
 ];
 
-fn condition(kind: &str) -> Value {
-    json!({ "conditions": [{ "type": kind, "status": "True", "reason": kind }] })
+fn condition(kind: &str, reason: &str) -> Value {
+    json!({ "conditions": [{ "type": kind, "status": "True", "reason": reason }] })
 }
 
 /// Creates one healthy application per driver, and a BackupClass for the drivers that `cozy-default` omits.
@@ -68,7 +68,17 @@ pub async fn deploy(cozystack: &Cozystack) {
         let Some(kind) = driver.cluster else { continue };
         let release = format!("{}-{}", driver.application.to_lowercase(), driver.name());
         let (name, spec, status) = match driver.strategy {
-            "Etcd" => ("etcd".to_owned(), json!({}), condition("Available")),
+            // Cozystack would otherwise attach the plugin, and wait for the instances to restart.
+            "CNPG" => {
+                let parameters = json!({ "barmanObjectName": release, "serverName": format!("{namespace}-{}", driver.name()) });
+                let plugin = json!({ "name": "barman-cloud.cloudnative-pg.io", "isWALArchiver": true, "parameters": parameters });
+                (
+                    release,
+                    json!({ "plugins": [plugin] }),
+                    json!({ "phase": "Cluster in healthy state" }),
+                )
+            }
+            "Etcd" => ("etcd".to_owned(), json!({}), condition("Available", "Available")),
             "FoundationDB" => (
                 release,
                 json!({ "version": "7.3.63" }),
@@ -139,6 +149,8 @@ impl Driver {
     pub fn job(&self, name: &str) -> Value {
         let class = if ["FoundationDB", "Job"].contains(&self.strategy) {
             "extra"
+        } else if self.strategy == "Snapshot" {
+            "snapshot"
         } else {
             "cozy-default"
         };
@@ -273,7 +285,7 @@ impl Driver {
             }
             "MariaDB" => (
                 vec![format!("{}backup.{time}.sql.gz", spec("/storage/s3/prefix"))],
-                condition("Complete"),
+                condition("Complete", "JobComplete"),
             ),
             "MongoDB" => {
                 let status =

@@ -2,7 +2,7 @@
 
 use super::installation::{BACKUPS, ROOT};
 use super::operators::{self, Driver};
-use super::{CHILD, Scenario};
+use super::{ALLOCATED, CHILD, Scenario};
 use crate::fixture::{COUNT, SIZE, rejection};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{DeleteParams, ListParams};
@@ -193,16 +193,16 @@ async fn tenant_at_its_limit_sees_the_cause_and_advice_that_it_can_follow() {
         .until("a Warning event on the Plan", async || warning().await.is_some())
         .await;
     let (_, rejected) = rejection(test.webhook.submit_in(&child, job, false).await);
+    // Cozystack gives the child what its parent leaves of the limit.
     assert!(
-        rejected.contains(&format!("shares the backup quota of {namespace}")),
+        rejected.contains(&format!("exceeded quota: {ALLOCATED}")),
         "{rejected}"
     );
-    for message in [warning().await.expect("an event"), rejected] {
-        assert!(
-            message.contains("size=12Mi, limited: ") && message.contains("size=10Mi"),
-            "{message}"
-        );
-    }
+    let message = warning().await.expect("an event");
+    assert!(
+        message.contains("size=12Mi, limited: ") && message.contains("size=10Mi"),
+        "{message}"
+    );
 
     let report = test.cozystack.quota_report(namespace).await;
     for expected in [
@@ -214,9 +214,6 @@ async fn tenant_at_its_limit_sees_the_cause_and_advice_that_it_can_follow() {
         assert!(report.contains(expected), "{expected}: {report}");
     }
     let report = test.cozystack.quota_report(&child).await;
-    assert!(
-        report.contains(&format!("shares any backup limit of {namespace}")),
-        "{report}"
-    );
+    assert!(report.contains("The limit is reached"), "{report}");
     test.end().await;
 }
