@@ -158,7 +158,7 @@ async fn back_up(installation: &Installation, engine: &str) {
             .find(|backup| backup.snapshot_uid.as_deref() == uid);
         let mut keys = BTreeSet::new();
         for (tag, value) in &backup.expect(name).tags {
-            if tag.starts_with(holdfast_engine::TAG_PREFIX) {
+            if tag.starts_with(holdfast_engine::TAG_PREFIX) && !tags::UNUSED_TAGS.contains(&tag.as_str()) {
                 add_keys(tag, &serde_json::from_str(value).unwrap_or_default(), &mut keys);
             }
         }

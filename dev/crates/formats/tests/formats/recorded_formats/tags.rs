@@ -17,8 +17,8 @@ use super::recording::{PASSWORD, Recording, assert_defined, parse, reencode};
 /// real repository.
 const KOPIA: &str = "kopia";
 const METADATA_TAG: &str = "kopiur-meta";
-/// These tags only steered the kopia CLI's next steps, and say nothing about a backup's data, so they need no constant.
-const UNUSED_TAGS: [&str; 2] = ["holdfast-parent", "holdfast-policy"];
+/// These tags only steered the kopia CLI's next steps, and say nothing about a backup's data, so Holdfast ignores them.
+pub const UNUSED_TAGS: [&str; 2] = ["holdfast-parent", "holdfast-policy"];
 
 pub fn open(engine: &str, directory: &Path) -> Box<dyn Repository> {
     let kopia = Kopia {
