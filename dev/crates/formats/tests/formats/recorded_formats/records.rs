@@ -10,7 +10,7 @@ use holdfast_api::{
     Artifact, BackupStore, ClusterRepository, DeletedSnapshot, Maintenance, Repository,
     RepositoryReplication, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, names,
 };
-use holdfast_core::history::Provenance;
+use holdfast_core::history::{AcceptedDatabases, Provenance};
 use holdfast_operator::repository_state::journal::Entry;
 use holdfast_operator::repository_state::lease::DeletionLease;
 use holdfast_protocol::JOB_SPEC_ANNOTATION;
@@ -128,6 +128,7 @@ fn decode_annotation(object: &Value, key: &str, stored: &Value) -> Value {
         names::SCHEDULED_BACKUPS => reencode_as::<ScheduledBackups>(key, stored),
         names::SAFETY_REPOSITORY => reencode_as::<RepositoryRef>(key, stored),
         names::RESTORE_TEST_SETTINGS => reencode_as::<RecordedTest>(key, stored),
+        names::INCONSISTENCY_ACCEPTED => reencode(key, stored, |json| Some(AcceptedDatabases::parse(json))),
         names::QUEUE_LATCH => {
             let lease = DeletionLease::from_object(serde_json::from_value(object.clone()).unwrap());
             let latch = lease.unwrap().latch().unwrap();
