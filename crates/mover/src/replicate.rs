@@ -207,6 +207,7 @@ fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

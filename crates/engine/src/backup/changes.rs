@@ -38,6 +38,12 @@ pub(crate) struct Record {
     pub(super) written_database: bool,
 }
 
+impl Record {
+    pub(super) fn of(backup: &SnapshotInfo) -> Option<Self> {
+        serde_json::from_str(backup.tags.get(TAG_CHANGES)?).ok()
+    }
+}
+
 /// Sets [`Record::written_database`] in a backup's tags.
 pub(super) fn record_written_database(tags: &mut BTreeMap<String, String>) {
     if let Some(tag) = tags.get_mut(TAG_CHANGES)
@@ -97,7 +103,7 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    pub(super) fn add(&mut self, path: &Path, found: &Metadata, parent: Option<(&SnapshotInfo, Record)>) {
+    pub(super) fn add(&mut self, path: &Path, found: &Metadata, parent: Option<(&SnapshotInfo, &Record)>) {
         let ctime = changed(found).unwrap_or(Timestamp::MAX);
         let since = parent.map_or(Timestamp::MAX, |(_, record)| record.since);
         self.newest = self.newest.max(Some(ctime));
@@ -133,7 +139,7 @@ impl Changes {
     }
 
     /// The files without a new ctime in the directories that may have been renamed.
-    pub(super) fn moved(&mut self, parent: Record) -> Files {
+    pub(super) fn moved(&mut self, parent: &Record) -> Files {
         let mut files = Files::default();
         let walk = |path| ignore::WalkBuilder::new(path).standard_filters(false).build();
         for entry in self.renames.suspects(&parent.digests).flat_map(walk).flatten() {

@@ -46,7 +46,8 @@ pub(crate) fn prepare(
     prepare: Prepare<'_>,
 ) -> Result<Prepared, EngineError> {
     let started = jiff::Timestamp::now();
-    let risk = Risk::of(parent);
+    let record = parent.and_then(changes::Record::of);
+    let risk = Risk::of(parent, record.as_ref());
     let root = request.read_from.metadata();
     let mut survey = survey(request, risk)?;
     let mut surveyed = std::mem::take(&mut survey.surveyed);

@@ -28,7 +28,7 @@ pub(crate) enum Risk<'a> {
     /// Those with a new ctime. A parent that read a copy or a changing database can also lack the writes after `since`.
     SomeFiles {
         parent: &'a SnapshotInfo,
-        record: Record,
+        record: &'a Record,
         since: Option<Timestamp>,
         is_of_copy: bool,
     },
@@ -37,15 +37,12 @@ pub(crate) enum Risk<'a> {
 }
 
 impl<'a> Risk<'a> {
-    pub(crate) fn of(parent: Option<&'a SnapshotInfo>) -> Self {
+    /// `record` is that of the `parent`.
+    pub(crate) fn of(parent: Option<&'a SnapshotInfo>, record: Option<&'a Record>) -> Self {
         let Some(parent) = parent else {
             return Self::NoFile;
         };
-        let Some(Ok(record)) = parent
-            .tags
-            .get(TAG_CHANGES)
-            .map(|tag| serde_json::from_str::<Record>(tag))
-        else {
+        let Some(record) = record else {
             return Self::AnyFile;
         };
 

@@ -325,11 +325,14 @@ fn next_check(ctx: &Context, view: &SnapshotView, reason: Reason, now: Timestamp
     let created = view.metadata.creation_timestamp.as_ref();
     let age = created.map(|time| now.duration_since(time.0).unsigned_abs());
     let interval = Duration::from_secs(age.unwrap_or_default().as_secs() / 100);
-    Next::After(match reason {
-        Reason::WaitingForVolumeSnapshot => interval.clamp(FAST_POLL, SLOW_POLL),
-        Reason::WaitingForBackup if view.phase() == Some(SnapshotPhase::Running) => FAST_POLL,
-        Reason::WaitingForBackup => interval.clamp(FAST_POLL, POLL),
-        _ => POLL,
+    Next::After(if reason == Reason::WaitingForVolumeSnapshot {
+        interval.clamp(FAST_POLL, SLOW_POLL)
+    } else if reason != Reason::WaitingForBackup {
+        POLL
+    } else if view.phase() == Some(SnapshotPhase::Running) {
+        FAST_POLL
+    } else {
+        interval.clamp(FAST_POLL, POLL)
     })
 }
 

@@ -67,12 +67,14 @@ pub(crate) fn deletion(
     id: &str,
     time: Timestamp,
 ) -> DeletedBy {
-    let why_unknown = user
-        .is_none()
-        .then(|| match ctx.audit.why_unknown(kind, id, time) {
-            WhyUnknown::AuditGap if !ctx.settings.audit => WhyUnknown::AuditDisabled,
-            why => why,
-        });
+    let why_unknown = user.is_none().then(|| {
+        let why = ctx.audit.why_unknown(kind, id, time);
+        if why == WhyUnknown::AuditGap && !ctx.settings.audit {
+            WhyUnknown::AuditDisabled
+        } else {
+            why
+        }
+    });
     DeletedBy {
         user,
         why_unknown,

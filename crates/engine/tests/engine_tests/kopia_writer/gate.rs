@@ -5,7 +5,9 @@ use parking_lot::Mutex;
 use std::sync::mpsc::{self, Sender};
 
 /// Passes questions of type `Q` from any thread to a test, which gives answers of type `A`.
-pub struct Gate<Q, A>(Mutex<Option<Sender<(Q, Sender<A>)>>>);
+pub struct Gate<Q, A>(Mutex<Option<Sender<Question<Q, A>>>>);
+
+type Question<Q, A> = (Q, Sender<A>);
 
 impl<Q: Send, A: Send> Gate<Q, A> {
     pub const fn new() -> Self {
