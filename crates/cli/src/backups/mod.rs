@@ -8,6 +8,7 @@ pub mod deletions;
 pub mod dumps;
 pub mod history;
 pub mod larger_pvc;
+pub mod order;
 pub mod progress;
 pub mod proposal;
 pub mod quota;

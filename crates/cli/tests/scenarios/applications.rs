@@ -117,8 +117,10 @@ async fn database_that_a_backup_has_found_precedes_a_stateful_set_and_an_embedde
     add_stateful_set(&env, "files", &[("1.png", MIB)]).await;
     env.add_application("shop", "db", &["db"]).await;
     env.set_files("db", &POSTGRES_FILES);
-    env.ok("protect statefulset/files deployment/db").await;
-    assert!(precedes(&env, "data-files-0", "db"));
+    let output = env.ok("protect statefulset/files deployment/db").await;
+    output.assert_has("Backing up again");
+    assert_eq!(snapshots(&env, "db").len(), 2);
+    assert!(precedes(&env, "db", "data-files-0"));
 
     env.set_files("data-files-0", &[("1.png", MIB), ("queue.db-wal", 32)]);
     for _ in 0..2 {
@@ -360,6 +362,38 @@ async fn recovery_of_a_dump_says_that_it_must_be_loaded() {
     let (plan, result) = output.text.split_once("Type yes to continue").unwrap();
     assert!(plan.contains(DUMP_NOTE) && result.contains(DUMP_NOTE), "{output}");
     output.assert_has("1 restored");
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_warns_of_a_database_that_is_later_than_its_files() {
+    let env = TestEnv::new().await;
+    env.init("").await;
+    add_stateful_set(&env, "files", &[("1.png", MIB)]).await;
+    env.add_application("shop", "db", &["db"]).await;
+    env.set_files("db", &POSTGRES_FILES);
+    env.ok("protect statefulset/files deployment/db --wait=false")
+        .await;
+    env.advance("10m").await;
+    assert!(precedes(&env, "data-files-0", "db"));
+
+    let env = env.replace_cluster().await;
+    env.init("--existing").await;
+    let plan = env.ok("restore --all --dry-run").await;
+    plan.assert_has("the database in PVC db is from a later time than PVC data-files-0");
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_of_only_the_files_warns_that_the_database_keeps_its_rows() {
+    let env = shop().await;
+    env.ok(PROTECT).await;
+    for object in ["deployments/web", "persistentvolumeclaims/uploads"] {
+        env.delete(object);
+        env.settle().await;
+    }
+
+    let plan = env.ok("restore --all --dry-run").await;
+    plan.assert_has("the database in PVC data-postgres-0 keeps its current data");
+    plan.assert_has("kubectl holdfast rollback");
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use holdfast_api::shared::schedule_seed;
+use holdfast_api::{Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::schedule::cron;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
 
 use super::Args;
 use super::plan::{self, Plan, PolicyPlan};
 use super::state::NamespaceState;
+use crate::backups::{order, snapshots};
 use crate::workloads::pvc_group::{Group, backs_up};
 
 /// Like [`plan::for_groups`], but new workloads share a policy if they can, and otherwise a start time.
@@ -55,6 +58,30 @@ pub fn plan(state: &NamespaceState, args: &Args, groups: &[Group]) -> Result<Pla
     let note = explain(&policies_of(&planned, &pvcs), args, &state.namespace);
     planned.notes.push(note);
     Ok(planned)
+}
+
+/// Whether the policy's first run may have read files before it had captured a database, of which it did not know yet.
+pub fn has_only_unordered_run(state: &NamespaceState, policy: &SnapshotPolicy) -> bool {
+    let name = policy.name_any();
+    let mut own: Vec<_> = state.inventory.iter::<Snapshot>().collect();
+    own.retain(|backup| snapshots::policy(backup) == Some(&name) && snapshots::is_available(backup));
+    let is_first = |backup: &Snapshot| snapshots::stats(backup).is_some_and(|stats| stats.first_of_source);
+
+    own.iter().filter(|backup| is_first(backup)).any(|database| {
+        // A live database is captured when its backup ends.
+        let captured = database
+            .status
+            .as_ref()
+            .and_then(|status| status.data_time.or(status.timing.as_ref()?.end_time));
+        let mut later = own
+            .iter()
+            .filter(|other| snapshots::pvc(other) == snapshots::pvc(database) && !is_first(other));
+        let mut run = own
+            .iter()
+            .filter(|other| snapshots::run(other) == snapshots::run(database));
+        later.next().is_none()
+            && run.any(|files| order::comes_first(database, files) && snapshots::data_time(files) < captured)
+    })
 }
 
 /// Merges the workloads that would each get a new policy with the same copy method and the same root setting.

@@ -413,10 +413,26 @@ async fn take_backups(connection: &Connection, policies: &[SnapshotPolicy], flag
     // `--name` names the policy, not its first Snapshot.
     let mut unnamed = flags.clone();
     unnamed.name = None;
-    let result = Box::pin(back_up(connection, policies, &BackupOptions::default(), &unnamed)).await;
+    let options = BackupOptions::default();
+    let mut result = Box::pin(back_up(connection, policies, &options, &unnamed)).await;
 
     // The backup's result matters more than an error from looking for a remedy.
     let state = NamespaceState::read(connection).await.ok();
+    let mut unordered = policies.to_vec();
+    unordered.retain(|policy| {
+        policy.spec.hooks.is_none()
+            && state
+                .iter()
+                .any(|state| application::has_only_unordered_run(state, policy))
+    });
+    if let (Ok(first), true) = (&result, flags.wait && !unordered.is_empty()) {
+        flags.say(first.trim_end())?;
+        flags.say(
+            "These backups have found a database. Backing up again, to capture it before the other PVCs.",
+        )?;
+        result = Box::pin(back_up(connection, &unordered, &options, &unnamed)).await;
+    }
+
     if result.is_err() {
         let remedy = state.and_then(|state| root::remedy_for_unreadable_files(&state, policies));
         flags.say(&format!(

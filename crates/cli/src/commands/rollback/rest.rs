@@ -11,7 +11,7 @@ use kube::ResourceExt as _;
 use super::plan::VolumePlan;
 use super::select::Volume;
 use crate::backups::history::unless_forbidden;
-use crate::backups::{dumps, snapshots};
+use crate::backups::{dumps, order, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::rollbacks::workload::{Workload, other_pvcs_note};
@@ -106,17 +106,9 @@ pub fn compare_times(plans: &[VolumePlan]) {
         return;
     }
 
-    let kind = |backup| snapshots::stats(backup)?.database;
     for (database, backup) in &backups {
-        let mut earlier = backups
-            .iter()
-            .filter(|(other, _)| other.backup_time < database.backup_time);
-        let comes_later = |other| kind(backup).is_some_and(|own| kind(other).is_none_or(|other| own < other));
-        if let Some((files, _)) = earlier.find(|(_, other)| comes_later(other)) {
-            transcript::warn(&format!(
-                "the database in PVC {} is from a later time than PVC {}, so its rows may name files that the backup lacks.",
-                database.volume.pvc, files.volume.pvc
-            ));
+        if let Some((files, _)) = backups.iter().find(|(_, other)| order::is_late(backup, other)) {
+            transcript::warn(&order::warning(&database.volume.pvc, &files.volume.pvc));
         }
     }
 }

@@ -78,6 +78,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     ))?;
     for plan in &plans {
         overwrite::warn_about_other_pvcs(&recovery, plan).await;
+        overwrite::warn_about_later_databases(&recovery, plan);
     }
 
     if args.flags.dry_run.is_some() {

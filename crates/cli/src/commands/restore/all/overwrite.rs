@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use holdfast_api::{SnapshotPolicy, SnapshotPolicySpec, names};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotPolicySpec, names};
 use holdfast_core::command::Command;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::context::Recovery;
 use super::tally::Subject;
 use crate::backups::selection::SelectedBackup;
+use crate::backups::{order, snapshots};
 use crate::client::connect::Connection;
 use crate::commands::rollback;
 use crate::recovery::choice::Choice;
@@ -75,6 +76,41 @@ pub async fn warn_about_other_pvcs(recovery: &Recovery<'_>, plan: &Plan<'_>) {
         .collect();
     if let Some(note) = workload::other_pvcs_note(&titles) {
         transcript::warn(&note);
+    }
+}
+
+/// Names the databases that would be later than the restored files of their policy.
+pub fn warn_about_later_databases(recovery: &Recovery<'_>, plan: &Plan<'_>) {
+    let restored = plan.choices(|action| action.creates() || action.overwrites());
+    let title = |choice: &Choice<'_>| recovery.layout.title(plan.name(), choice.pvc);
+    let files_of = |database: &Choice<'_>, is_later: fn(&Snapshot, &Snapshot) -> bool| {
+        let mut own = restored
+            .iter()
+            .filter(|files| files.application == database.application);
+        own.find(|files| is_later(database.snapshot, files.snapshot))
+    };
+
+    for database in &restored {
+        // Hooks may have paused the application for all volumes.
+        let record = || protection::record_of(database, &plan.objects.snapshots);
+        if let Some(files) = files_of(database, order::is_late)
+            && record().is_none_or(|record| record.intended_hooks().is_none())
+        {
+            transcript::warn(&order::warning(&title(database), &title(files)));
+        }
+    }
+    for database in plan.choices(|action| action == Action::Keep) {
+        if let Some(files) = files_of(database, order::comes_first) {
+            transcript::warn(&format!(
+                "the database in PVC {} keeps its current data, so its rows may name files that the backup of PVC {} lacks. To \
+                 return it to the same run, and lose its later changes:\n    {}",
+                title(database),
+                title(files),
+                Command::new("rollback")
+                    .arg(snapshots::argument(database.snapshot))
+                    .namespace(plan.name())
+            ));
+        }
     }
 }
 
