@@ -12,7 +12,10 @@ use crate::backup::live::{self, Findings, Patch, Walk};
 use crate::backup::stale::Risk;
 use crate::backup::survey::{Prepare, Survey};
 use crate::backup::{Prepared, read_error, request};
-use crate::{BackupOptions, BackupRequest, EngineError, ErrorClass, Repository as _, SnapshotInfo, SourceId};
+use crate::{
+    BackupOptions, BackupRequest, EngineError, ErrorClass, ProgressCounter, Repository as _, SnapshotInfo,
+    SourceId,
+};
 use holdfast_protocol::work::EngineKind;
 use jiff::Timestamp;
 use rustic_core::repofile::{Node, SnapshotFile};
@@ -168,7 +171,8 @@ impl Connection {
         index: &mut BackupIndex<'_>,
     ) -> Result<SnapshotInfo, EngineError> {
         let mut was_empty = index.current()?.files.is_empty();
-        let mut read = read_volume(writer, request, &scan.prepared, &scan.parents, index)?;
+        let progress = &self.backup_progress;
+        let mut read = read_volume(writer, request, &scan.prepared, &scan.parents, index, progress)?;
         if read.is_none() {
             // rustic skips a blob if the same run has stored its ID with the other type, or if the parent names it.
             eprintln!("reading every file again, because the index lacks data of the backup");
@@ -179,6 +183,7 @@ impl Connection {
                 &scan.prepared,
                 &ParentOptions::default().force(true),
                 index,
+                progress,
             )?;
         }
         let (mut file, findings, is_amended) = read.ok_or_else(incomplete)?;
@@ -206,6 +211,7 @@ fn read_volume(
     prepared: &Prepared,
     parents: &ParentOptions,
     index: &mut BackupIndex<'_>,
+    progress: &ProgressCounter,
 ) -> Result<Option<(SnapshotFile, Findings, bool)>, EngineError> {
     let includes = includes(request)?;
     let engine = live::Engine {
@@ -231,14 +237,9 @@ fn read_volume(
             last = match last.take() {
                 Some(earlier) if index.has_all(&earlier)? => {
                     let changes = (patch.unwrap_or_default(), stale);
-                    Some(amend(
-                        writer,
-                        request,
-                        index.current()?,
-                        &includes,
-                        earlier,
-                        changes,
-                    )?)
+                    let index = index.current()?;
+                    // rustic counts every file again when it stores a patch.
+                    Some(progress.uncounted(|| amend(writer, request, index, &includes, earlier, changes))?)
                 }
                 Some(_) | None => None,
             };

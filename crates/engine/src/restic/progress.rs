@@ -24,13 +24,7 @@ impl RusticProgress for ByteProgress {
     }
     fn set_title(&self, _title: &str) {}
     fn inc(&self, inc: u64) {
-        // rustic counts every file again when it stores a patch.
-        let left = self
-            .0
-            .total()
-            .checked_sub(self.0.done())
-            .filter(|_| self.0.total() > 0);
-        self.0.add(inc.min(left.unwrap_or(inc)));
+        self.0.add(inc);
     }
     fn finish(&self) {}
 }

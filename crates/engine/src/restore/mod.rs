@@ -223,6 +223,7 @@ struct Counters {
     total: AtomicU64,
     done: AtomicU64,
     writing: AtomicBool,
+    is_muted: AtomicBool,
 }
 
 impl ProgressCounter {
@@ -258,7 +259,17 @@ impl ProgressCounter {
     }
 
     pub(crate) fn add(&self, bytes: u64) {
-        self.0.done.fetch_add(bytes, Ordering::Relaxed);
+        if !self.0.is_muted.load(Ordering::Relaxed) {
+            self.0.done.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Runs `work` that processes bytes for a second time.
+    pub(crate) fn uncounted<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.0.is_muted.store(true, Ordering::Relaxed);
+        let result = work();
+        self.0.is_muted.store(false, Ordering::Relaxed);
+        result
     }
 }
 
