@@ -10,6 +10,7 @@ pub(crate) mod request;
 mod rules;
 pub mod sample;
 pub mod savings;
+pub(crate) mod sparse;
 pub(crate) mod stale;
 pub(crate) mod stored;
 pub mod survey;

@@ -3,6 +3,7 @@
 //! Each backup records the checksums of a few files that an application probably writes in place. The next backup
 //! compares them (`docs/design/engines.md#changes-that-keep-the-modification-time`).
 
+use super::sparse::Sparse;
 use crate::{BackupRequest, SnapshotInfo, TAG_SAMPLE};
 use holdfast_protocol::metadata::BackupMetadata;
 use rustix::fs::{Mode, OFlags};
@@ -127,7 +128,7 @@ impl SampledFile {
 
         Some(Self {
             metadata: checksum(metadata.as_bytes()).ok()?,
-            contents: checksum(opened.take(file.bytes)).ok()?,
+            contents: checksum(Sparse::of(&opened).ok()?.take(file.bytes)).ok()?,
             file,
         })
     }

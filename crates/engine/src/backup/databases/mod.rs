@@ -15,6 +15,7 @@ pub(crate) use candidates::{PagedFiles, is_lock_file, is_log_or_manifest, may_be
 pub(crate) use locks::{SHM_SUFFIX, has_connection, hold_during};
 
 use super::sample::{PAGE, checksum, open};
+use super::sparse::Sparse;
 use crate::database_logs::{SQLITE_HEADER, Start, WAL_SUFFIX, with_suffix};
 use candidates::Candidate;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
@@ -178,7 +179,7 @@ fn first_bytes(path: &Path, count: u64) -> io::Result<Vec<u8>> {
 }
 
 fn checksum_of_start(path: &Path, bytes: u64) -> Option<String> {
-    checksum(open(path).ok()?.take(bytes)).ok()
+    checksum(Sparse::of(&open(path).ok()?).ok()?.take(bytes)).ok()
 }
 
 struct WatchedFile<'a> {

@@ -5,6 +5,7 @@ use super::surveyed::Stamp;
 use crate::attributes;
 use crate::backup::databases::{WAL_HEADER_BYTES, has_pages};
 use crate::backup::sample::checksum;
+use crate::backup::sparse::Sparse;
 use crate::files::ExtendedAttribute;
 use crate::restore::Handle;
 use rustix::fs::OFlags;
@@ -268,32 +269,26 @@ impl Capture {
 }
 
 /// Fills the `buffer`, with zeros beyond the end of the file.
-fn read_block(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-    let mut filled = 0;
-    while filled < buffer.len() {
-        match file.read_at(&mut buffer[filled..], offset + filled as u64)? {
-            0 => break,
-            count => filled += count,
-        }
-    }
+fn read_block(file: &mut Sparse<'_>, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    let filled = file.fill(buffer, offset)?;
     buffer[filled..].fill(0);
     Ok(())
 }
 
 fn start_of(file: &File, bytes: u64) -> io::Result<(u64, String)> {
     let mut start = vec![0; bytes as usize];
-    read_block(file, &mut start, 0)?;
+    read_block(&mut Sparse::of(file)?, &mut start, 0)?;
     Ok((bytes, checksum(&start[..])?))
 }
 
 /// Makes the first `size` bytes of `copy` equal to those of `live`. Returns whether they differed.
 fn synchronize(live: &File, copy: &File, size: u64) -> io::Result<bool> {
     let (mut new, mut old) = (vec![0; BLOCK_BYTES], vec![0; BLOCK_BYTES]);
-    let mut differs = false;
+    let (mut from, mut to, mut differs) = (Sparse::of(live)?, Sparse::of(copy)?, false);
     for offset in (0..size).step_by(BLOCK_BYTES) {
         let length = (size - offset).min(BLOCK_BYTES as u64) as usize;
-        read_block(live, &mut new[..length], offset)?;
-        read_block(copy, &mut old[..length], offset)?;
+        read_block(&mut from, &mut new[..length], offset)?;
+        read_block(&mut to, &mut old[..length], offset)?;
         if new[..length] != old[..length] {
             copy.write_all_at(&new[..length], offset)?;
             differs = true;

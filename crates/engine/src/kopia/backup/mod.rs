@@ -26,6 +26,7 @@ use super::output::{self, Manifest, TAG_DEVICE_SIZE};
 use super::policy::Policy;
 use super::{Connection, classify, metadata, unchanged};
 use crate::backup::live::{self, Findings, Walk};
+use crate::backup::sparse::Sparse;
 use crate::backup::stale::Risk;
 use crate::backup::survey::{Prepare, Survey};
 use crate::backup::{self as shared, Prepared, exclusions};
@@ -226,7 +227,7 @@ impl Backup<'_> {
             let compression = self.policy.compression_of("".as_ref(), size);
             let written = tree
                 .objects
-                .write_file(file, size, false, compression, &uncounted);
+                .write_file(Sparse::of(file).ok()?, size, compression, &uncounted);
             written
                 .ok()
                 .filter(|(_, read)| *read == size)
@@ -291,7 +292,7 @@ impl Backup<'_> {
             let read = |progress: &ProgressCounter| {
                 let compression = self.policy.compression_of(block::IMAGE.as_ref(), device.size());
                 let (object, size) =
-                    objects.write_file(&device.file, device.size(), false, compression, progress)?;
+                    objects.write_file(Sparse::of(&device.file)?, device.size(), compression, progress)?;
                 device.check_end(size)?;
 
                 let image = Entry::new(&Status::of_stream(size, (self.manifests.now)()), object);

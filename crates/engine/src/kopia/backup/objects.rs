@@ -4,13 +4,13 @@
 use super::chunker::{Chunker, Piece};
 use super::manifests::Manifests;
 use super::store::Store;
+use crate::backup::sparse::Sparse;
 use crate::kopia::policy::Policy;
 use crate::{EngineError, ProgressCounter, activity, outage};
 use holdfast_kopia_format::{ObjectId, Splitter, encode_chunk_list, parse_chunk_list, read_objects};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use rayon::prelude::*;
-use std::fs::File;
 use std::io;
 use std::sync::OnceLock;
 use tokio::sync::Semaphore;
@@ -87,9 +87,8 @@ impl<'a> Objects<'a> {
     /// Stores the first `size` bytes of a file or device, or fewer if it ends earlier. Returns their number too.
     pub(super) fn write_file(
         &self,
-        file: &File,
+        file: Sparse<'_>,
         size: u64,
-        may_have_holes: bool,
         compression: u32,
         progress: &ProgressCounter,
     ) -> Result<(ObjectId, u64), Failure> {
@@ -106,7 +105,7 @@ impl<'a> Objects<'a> {
             Ok((number, chunk))
         };
 
-        let mut chunker = Chunker::new(file, size, may_have_holes, splitter, self.policy.part_bytes);
+        let mut chunker = Chunker::new(file, size, splitter, self.policy.part_bytes);
         let pieces = std::iter::from_fn(|| {
             let permit =
                 (size > LARGE_FILE_BYTES).then(|| futures::executor::block_on(self.large_chunks.acquire()));

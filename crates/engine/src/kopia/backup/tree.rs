@@ -8,7 +8,7 @@ use super::{CONTEXT, source_unreadable};
 use crate::backup::databases::may_be_watched;
 use crate::backup::exclusions::Directory;
 use crate::backup::read_error;
-use crate::backup::survey::allocated;
+use crate::backup::sparse::Sparse;
 use crate::files::ExtendedAttribute;
 use crate::kopia::entry::{self, Entry, Status, Unreadable};
 use crate::kopia::metadata::{Record, names};
@@ -252,10 +252,9 @@ impl Tree<'_> {
         attributes: Vec<ExtendedAttribute>,
     ) -> Result<Outcome, Failure> {
         let compression = self.objects.policy.compression_of(name, found.len());
-        let may_have_holes = allocated(found) < found.len();
         let (object, size) =
             self.objects
-                .write_file(file, found.len(), may_have_holes, compression, self.progress)?;
+                .write_file(Sparse::new(file, found), found.len(), compression, self.progress)?;
 
         let record = Record::new(found, self.volume.device, attributes).with_size(size);
         Ok(Outcome::File(
