@@ -40,7 +40,7 @@ fn assert_change_that_keeps_the_time_is_backed_up(engine: EngineKind, name: &str
     assert_ne!(write_and_back_up("unchanged", 1, 100, None).files_unchanged, 0);
     assert_ne!(write_and_back_up("new-time", 2, 200, None).files_unchanged, 0);
     let taken = write_and_back_up("same-time", 3, 200, None);
-    assert_eq!(taken.files_unchanged, 0);
+    assert_eq!(taken.files_unchanged, 2, "only the sampled file is read again");
     assert_ne!(write_and_back_up("disabled", 4, 200, Some(0)).files_unchanged, 0);
 
     fixture.directory("target", 0o755);
