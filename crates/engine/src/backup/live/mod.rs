@@ -20,7 +20,7 @@ mod surveyed;
 
 pub(crate) use capture::{Capture, Content, raise_descriptor_limit};
 pub(crate) use patch::{Patch, Slot};
-pub(crate) use surveyed::Surveyed;
+pub(crate) use surveyed::{Surveyed, TICK};
 
 use super::databases::{self, Watch};
 use super::survey::display;

@@ -1,16 +1,20 @@
 //! Remembers what the survey saw of each entry, so that a pass finds the changes without comparing any clocks.
 
 use crate::backup::changes::changed;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use std::collections::HashMap;
 use std::fs::Metadata;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash};
 use std::num::NonZeroU32;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// The files by which [`super::parts`] recognizes a directory.
 const MARKERS: [&str; 4] = ["/global/pg_control", "/ibdata1", "/WiredTiger", "/HEAD"];
+
+/// The longest step of the clock from which the kernel takes file times.
+pub(crate) const TICK: Duration = Duration::from_millis(20);
 
 /// The size and the times of an entry.
 type State = [i64; 5];
@@ -38,11 +42,16 @@ pub(super) struct Stamp {
 
 impl Stamp {
     pub(super) fn of(found: &Metadata) -> Self {
-        let tick = SignedDuration::from_millis(if found.ctime_nsec() == 0 { 2000 } else { 20 });
+        let tick = if found.ctime_nsec() == 0 {
+            Duration::from_secs(2)
+        } else {
+            TICK
+        };
         Self {
             inode: found.ino(),
             state: state(found),
-            is_firm: changed(found).is_none_or(|time| Timestamp::now().duration_since(time).abs() > tick),
+            is_firm: changed(found)
+                .is_none_or(|time| Timestamp::now().duration_since(time).unsigned_abs() > tick),
         }
     }
 
