@@ -24,9 +24,22 @@ use std::time::Duration;
 /// Minimum number of operations in the script.
 const OPERATIONS: usize = 60;
 
-/// Up to Kubernetes 1.34, a status patch that only touches the spec bumps the resourceVersion; later versions
-/// do not. The operator never sends such a patch.
-const STORED_OR_NOT: &[&str] = &["merge spec and labels at the status"];
+/// The parts of answers that differ between Kubernetes versions.
+const BY_VERSION: &[(&str, &str)] = &[
+    // Up to 1.34, this bumps the resourceVersion. The operator never sends such a patch.
+    ("merge spec and labels at the status", VERSION),
+    // From 1.38, the answer to a write that ends an object has the resourceVersion of the deletion.
+    ("removing the last finalizer deletes the object", VERSION),
+    ("finalizers can still be removed", VERSION),
+    ("deletion is immediate", "/answer/metadata"),
+    ("delete one", "/answer/metadata"),
+    ("delete the lease", "/answer/metadata"),
+    ("reap exactly this Job", "/answer/metadata"),
+    // From 1.38, the repeated cause lacks the value.
+    ("merge another uid", "/answer/message"),
+    ("merge another uid", "/answer/details/causes/1/message"),
+];
+const VERSION: &str = "/answer/metadata/resourceVersion";
 
 /// Timeout for a CRD to be established.
 const SERVED_AFTER: Duration = Duration::from_secs(60);
@@ -72,9 +85,9 @@ async fn fake_server_matches_real_api_server() {
     for ((name, fake), (_, real)) in fake.log.iter().zip(&real.log) {
         let mut fake = fake.clone();
         let mut real = real.clone();
-        if STORED_OR_NOT.contains(&name.as_str()) {
+        for (_, part) in BY_VERSION.iter().filter(|(operation, _)| operation == name) {
             for answer in [&mut fake, &mut real] {
-                answer["answer"]["metadata"]["resourceVersion"].take();
+                answer.pointer_mut(part).expect(part).take();
             }
         }
         if fake != real {
