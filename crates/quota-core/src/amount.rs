@@ -1,11 +1,10 @@
 //! Parses, compares and formats the Kubernetes quantities (`10Gi`, `500M`) used in a ResourceQuota.
 //!
 //! Results match the API server: fractions round away from zero, and a limit must be a non-negative integer
-//! of at most about 8 Pi (`docs/design/quota.md#ledger`). Arithmetic saturates instead of
-//! overflowing.
+//! (`docs/design/quota.md#ledger`). Arithmetic saturates instead of overflowing.
 
-/// The largest published value, 8 Pi. The API server validates quantities as 64-bit milli-units, so it
-/// rejects 9 Pi.
+/// The largest published value, 8 Pi. Up to Kubernetes 1.37, the API server validates quantities as 64-bit
+/// milli-units, so it rejects 9 Pi.
 pub const MAX_QUANTITY: i64 = 8 << 50;
 
 /// Why a string is not a valid quantity or limit.
@@ -20,9 +19,6 @@ pub enum AmountError {
     /// The value is not an integer.
     #[error("{0:?} is not a whole number of bytes or backups: use a value without a fraction")]
     Fraction(String),
-    /// The value exceeds the maximum of a ResourceQuota.
-    #[error("{0:?} is too large for a ResourceQuota: use at most 8Pi")]
-    TooLarge(String),
 }
 
 /// A quantity in nano-units, saturating.
@@ -143,11 +139,11 @@ pub fn millis(text: &str) -> Result<i64, AmountError> {
     parse(text).map(|value| Nanos(value.0.saturating_mul(1000)).units())
 }
 
-/// Parses a backup limit from `spec.hard`.
+/// Parses a backup limit from `spec.hard`. A larger one than [`MAX_QUANTITY`] counts as that.
 ///
 /// # Errors
 ///
-/// Like the API server, rejects invalid syntax and negative, fractional and oversized values.
+/// Like the API server, rejects invalid syntax and negative and fractional values.
 ///
 /// # Examples
 ///
@@ -163,9 +159,8 @@ pub fn limit(text: &str) -> Result<i64, AmountError> {
     if value.0 < 0 {
         return Err(AmountError::Negative(text.to_owned()));
     }
-    // The API server converts to 64-bit milli-units before it checks for a fraction.
-    if value.0 / (NANO / 1000) > i128::from(i64::MAX) {
-        return Err(AmountError::TooLarge(text.to_owned()));
+    if value.units() > MAX_QUANTITY {
+        return Ok(MAX_QUANTITY);
     }
     if value.0 % NANO != 0 {
         return Err(AmountError::Fraction(text.to_owned()));

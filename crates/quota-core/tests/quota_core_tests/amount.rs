@@ -50,7 +50,7 @@ fn valid_limits_are_parsed() {
 }
 
 #[test]
-fn values_above_8_pebibytes_are_rejected_or_clamped() {
+fn values_above_8_pebibytes_are_clamped() {
     for text in [
         "9Pi",
         "10Pi",
@@ -59,10 +59,8 @@ fn values_above_8_pebibytes_are_rejected_or_clamped() {
         "99999999999999999999999999999999999999999Ei",
         "1e400",
     ] {
-        assert!(matches!(limit(text), Err(AmountError::TooLarge(_))), "{text}");
+        assert_eq!(limit(text), Ok(MAX_QUANTITY), "{text}");
     }
-    assert_eq!(limit("9223372036854775"), Ok(9_223_372_036_854_775));
-    assert!(limit("9223372036854776").is_err());
     assert_eq!(clamp(i64::MAX), MAX_QUANTITY);
     assert_eq!(bytes(clamp(i64::MAX)), "8Pi");
     assert!(
@@ -131,7 +129,7 @@ proptest! {
     fn parsing_never_panics_or_overflows(text in "[-+]?[0-9.]{0,40}(e[-+]?[0-9]{0,9}|[KMGTPE]i?|[numk])?") {
         if let Ok(value) = limit(&text) {
             prop_assert!(value >= 0);
-            prop_assert_eq!(units(&text), Ok(value));
+            prop_assert_eq!(units(&text).map(clamp), Ok(value));
         }
     }
 }

@@ -80,6 +80,12 @@ impl Fixture {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
+    /// Whether a ResourceQuota can have 9Pi or more.
+    pub async fn accepts_any_size(&self) -> bool {
+        let version = self.client.apiserver_version().await.expect("read");
+        version.minor.parse::<u32>().expect("a number") >= 38
+    }
+
     /// The namespace's quotas.
     pub fn quotas(&self) -> Api<ResourceQuota> {
         self.api()

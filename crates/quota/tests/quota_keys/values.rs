@@ -6,7 +6,7 @@ use super::fixture::{COUNT, Fixture, SIZE, rejection};
 
 #[tokio::test]
 #[ignore = "slow, needs control-plane"]
-async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
+async fn limits_must_be_non_negative_integers() {
     let fixture = Fixture::new("values").await;
     let quota = async |name: &str, key: &str, value: &str| {
         fixture.try_quota(name, json!({ "hard": { key: value } })).await
@@ -24,9 +24,13 @@ async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
             panic!("{value} was rejected: {error}");
         }
     }
-    for value in ["0.1Gi", "1500m", "-1Gi", "3.5", "9Pi", "1Ei"] {
+    for value in ["0.1Gi", "1500m", "-1Gi", "3.5"] {
         let (code, message) = rejection(quota("refused", SIZE, value).await);
         assert_eq!(code, 422, "{value}: {message}");
+    }
+    for (name, value) in [("h", "9Pi"), ("i", "1Ei")] {
+        let is_accepted = quota(name, SIZE, value).await.is_ok();
+        assert_eq!(is_accepted, fixture.accepts_any_size().await, "{value}");
     }
     assert_eq!(rejection(quota("refused", COUNT, "2.5").await).0, 422);
     let two = fixture
@@ -47,12 +51,16 @@ async fn oversized_usage_rejects_whole_status_write() {
     let fixture = Fixture::new("clamp").await;
     fixture.quota("cap", json!({ SIZE: "8Pi", COUNT: "9" })).await;
     let response = fixture.publish("cap", json!({ SIZE: "9Pi", COUNT: "1" })).await;
-    let (code, message) = rejection(response);
-    assert_eq!(code, 422, "{message}");
-    assert!(
-        !fixture.used("cap").await.contains_key(COUNT),
-        "the other key is not written either"
-    );
+    if fixture.accepts_any_size().await {
+        response.expect("stored");
+    } else {
+        let (code, message) = rejection(response);
+        assert_eq!(code, 422, "{message}");
+        assert!(
+            !fixture.used("cap").await.contains_key(COUNT),
+            "the other key is not written either"
+        );
+    }
     fixture
         .publish("cap", json!({ SIZE: "8Pi", COUNT: "1" }))
         .await
