@@ -124,11 +124,9 @@ impl SampledFile {
         let path = file.path.strip_prefix(root).ok()?.display();
         let metadata = format!("{seconds} {nanoseconds} {} {path}", file.bytes);
 
-        let opened = open(&file.path).ok()?;
-
         Some(Self {
             metadata: checksum(metadata.as_bytes()).ok()?,
-            contents: checksum(Sparse::of(&opened).ok()?.take(file.bytes)).ok()?,
+            contents: checksum_of_start(&file.path, file.bytes)?,
             file,
         })
     }
@@ -173,6 +171,11 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     // If kopia inherited the descriptor, the locks on a database could not be released.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
+}
+
+/// The checksum of the first `bytes` of a file. `None` if it is unreadable.
+pub(super) fn checksum_of_start(path: &Path, bytes: u64) -> Option<String> {
+    checksum(Sparse::of(&open(path).ok()?).ok()?.take(bytes)).ok()
 }
 
 /// The first 64 bits of the SHA-256 digest, in hexadecimal.

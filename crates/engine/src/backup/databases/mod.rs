@@ -14,8 +14,7 @@ mod locks;
 pub(crate) use candidates::{PagedFiles, is_lock_file, is_log_or_manifest, may_be_watched};
 pub(crate) use locks::{SHM_SUFFIX, has_connection, hold_during};
 
-use super::sample::{PAGE, checksum, open};
-use super::sparse::Sparse;
+use super::sample::{PAGE, checksum_of_start, open};
 use crate::database_logs::{SQLITE_HEADER, Start, WAL_SUFFIX, with_suffix};
 use candidates::Candidate;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
@@ -176,10 +175,6 @@ fn first_bytes(path: &Path, count: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     open(path)?.take(count).read_to_end(&mut bytes)?;
     Ok(bytes)
-}
-
-fn checksum_of_start(path: &Path, bytes: u64) -> Option<String> {
-    checksum(Sparse::of(&open(path).ok()?).ok()?.take(bytes)).ok()
 }
 
 struct WatchedFile<'a> {
