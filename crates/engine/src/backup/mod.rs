@@ -46,8 +46,10 @@ pub(crate) fn prepare(
     survey: impl FnOnce(&mut BackupRequest, Risk<'_>) -> Result<Survey, EngineError>,
     prepare: Prepare<'_>,
 ) -> Result<Prepared, EngineError> {
-    // Otherwise a file that was written just before the backup would count as changed during it.
-    std::thread::sleep(live::TICK);
+    if !live::is_copy(request) {
+        // Otherwise a file that was written just before the backup would count as changed during it.
+        std::thread::sleep(live::TICK);
+    }
     let started = jiff::Timestamp::now();
     let record = parent.and_then(changes::Record::of);
     let risk = Risk::of(parent, record.as_ref());
