@@ -29,8 +29,12 @@ async fn limits_must_be_non_negative_integers() {
         assert_eq!(code, 422, "{value}: {message}");
     }
     for (name, value) in [("h", "9Pi"), ("i", "1Ei")] {
-        let is_accepted = quota(name, SIZE, value).await.is_ok();
-        assert_eq!(is_accepted, fixture.accepts_any_size().await, "{value}");
+        let response = quota(name, SIZE, value).await;
+        if fixture.accepts_any_size().await {
+            response.expect(value);
+        } else {
+            assert_eq!(rejection(response).0, 422, "{value}");
+        }
     }
     assert_eq!(rejection(quota("refused", COUNT, "2.5").await).0, 422);
     let two = fixture

@@ -24,18 +24,22 @@ use std::time::Duration;
 /// Minimum number of operations in the script.
 const OPERATIONS: usize = 60;
 
-/// The parts of answers that differ between Kubernetes versions.
-const BY_VERSION: &[(&str, &str)] = &[
-    // Up to 1.34, this bumps the resourceVersion. The operator never sends such a patch.
+/// The operations and response fields that are never compared.
+const IGNORED: &[(&str, &str)] = &[
+    // Up to Kubernetes 1.34, a status patch that only touches the spec bumps the resourceVersion; later versions
+    // do not. The operator never sends such a patch.
     ("merge spec and labels at the status", VERSION),
-    // From 1.38, the answer to a write that ends an object has the resourceVersion of the deletion.
+];
+/// Those that are also not compared from Kubernetes 1.38 on, because the fake responds like earlier versions.
+const IGNORED_FROM_1_38: &[(&str, &str)] = &[
+    // The response to a request that deletes an object has the resourceVersion of the deletion.
     ("removing the last finalizer deletes the object", VERSION),
     ("finalizers can still be removed", VERSION),
     ("deletion is immediate", "/answer/metadata"),
     ("delete one", "/answer/metadata"),
     ("delete the lease", "/answer/metadata"),
     ("reap exactly this Job", "/answer/metadata"),
-    // From 1.38, the repeated cause lacks the value.
+    // The second cause of the validation error has `null` as the invalid value.
     ("merge another uid", "/answer/message"),
     ("merge another uid", "/answer/details/causes/1/message"),
 ];
@@ -78,6 +82,11 @@ async fn fake_server_matches_real_api_server() {
     let operations = fake.log.len();
     assert!(operations >= OPERATIONS, "only {operations} operations");
     let client = real().await;
+    let version = client.apiserver_version().await.unwrap();
+    let mut ignored = IGNORED.to_vec();
+    if version.minor.parse::<u32>().unwrap() >= 38 {
+        ignored.extend(IGNORED_FROM_1_38);
+    }
     let seconds = jiff::Timestamp::now().as_second();
     let mut real = Runner::new(client, &format!("conformance-{seconds}"));
     script::play(&mut real).await;
@@ -85,7 +94,7 @@ async fn fake_server_matches_real_api_server() {
     for ((name, fake), (_, real)) in fake.log.iter().zip(&real.log) {
         let mut fake = fake.clone();
         let mut real = real.clone();
-        for (_, part) in BY_VERSION.iter().filter(|(operation, _)| operation == name) {
+        for (_, part) in ignored.iter().filter(|(operation, _)| operation == name) {
             for answer in [&mut fake, &mut real] {
                 answer.pointer_mut(part).expect(part).take();
             }
