@@ -139,7 +139,7 @@ pub fn millis(text: &str) -> Result<i64, AmountError> {
     parse(text).map(|value| Nanos(value.0.saturating_mul(1000)).units())
 }
 
-/// Parses a backup limit from `spec.hard`. A larger one than [`MAX_QUANTITY`] counts as that.
+/// Parses a backup limit from `spec.hard`. A limit above [`MAX_QUANTITY`] is clamped to it.
 ///
 /// # Errors
 ///

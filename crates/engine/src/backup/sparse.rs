@@ -1,4 +1,4 @@
-//! Reads a file of a volume, but none of its holes.
+//! Reads a file that may be sparse. Its holes are returned as zeros, without any read from the storage.
 
 use super::survey::allocated;
 use rustix::fs::{SeekFrom, seek};
@@ -17,8 +17,8 @@ pub(crate) struct Sparse<'a> {
 }
 
 impl<'a> Sparse<'a> {
-    /// ZFS and NFS may store a file's changes before they say where its holes are, so only a file that was `found` to
-    /// occupy less than its size is asked.
+    /// Looks for holes only if the metadata in `found` shows less allocated space than the file's size. On ZFS and NFS,
+    /// `SEEK_DATA` and `SEEK_HOLE` can be slow, because they may first flush the file.
     pub(crate) fn new(file: &'a File, found: &Metadata) -> Self {
         let may_have_holes = allocated(found) < found.len();
         Self {
@@ -32,8 +32,8 @@ impl<'a> Sparse<'a> {
         Ok(Self::new(file, &file.metadata()?))
     }
 
-    /// The first range without a hole that ends after `offset`, which may not decrease between calls. A file system that
-    /// cannot tell has no holes.
+    /// The next range of data at or after `offset`. The result is cached, so callers must move only forward. If the file
+    /// system cannot report holes, the whole file counts as data.
     pub(crate) fn data_after(&mut self, offset: u64) -> Range<u64> {
         if self.data.end <= offset {
             let start = match seek(self.file, SeekFrom::Data(offset)) {
@@ -53,7 +53,7 @@ impl<'a> Sparse<'a> {
         self.data.clone()
     }
 
-    /// Fills the `buffer` with the bytes at `offset`. Returns their number, which is lower only at the end of the file.
+    /// Reads from `offset` until the `buffer` is full or the file ends. Returns the number of bytes read.
     pub(crate) fn fill(&mut self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let (mut filled, length) = (0, buffer.len());
         while filled < length {

@@ -264,7 +264,7 @@ impl ProgressCounter {
         }
     }
 
-    /// Runs `work` that processes bytes for a second time.
+    /// Runs `work` without counting its bytes as progress, for data that has already been counted.
     pub(crate) fn uncounted<T>(&self, work: impl FnOnce() -> T) -> T {
         self.0.is_muted.store(true, Ordering::Relaxed);
         let result = work();

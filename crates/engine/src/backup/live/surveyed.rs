@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The files by which [`super::parts`] recognizes a directory.
 const MARKERS: [&str; 4] = ["/global/pg_control", "/ibdata1", "/WiredTiger", "/HEAD"];
 
-/// The longest step of the clock from which the kernel takes file times.
+/// An upper bound for the resolution of the kernel's file timestamps. Two writes within it can get the same timestamp.
 pub(crate) const TICK: Duration = Duration::from_millis(20);
 
 /// The size and the times of an entry.
