@@ -82,7 +82,7 @@ enum Command {
     Restore(restore::Args),
     /// Stop a workload, return its volumes to a backup, and start it again.
     Rollback(rollback::Args),
-    /// Accept that a PVC has shrunk, was re-created, is gone or has no backups. Deletes nothing.
+    /// Accept a PVC's loss, its lack of backups, or an inconsistent database. Deletes nothing.
     Accept(accept::Args),
     /// Print the log of an object's most recent Job.
     Logs(logs::Args),
