@@ -66,6 +66,9 @@ pub struct Args {
     /// How long to wait in all, such as 30m. Unlimited by default. After a timeout, the workload stays stopped.
     #[arg(long, value_name = "DURATION")]
     timeout: Option<SignedDuration>,
+    /// Only check the rollback, and show what it would do. The check runs a Job that reads the volumes.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "server", value_parser = ["server"], value_name = "MODE")]
+    dry_run: Option<String>,
     /// Do not ask for confirmation.
     #[arg(short, long)]
     yes: bool,
@@ -95,6 +98,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     transcript::update(|transcript| transcript.review = (!args.yes).then(Vec::new));
     planned.describe();
     planned.suggest_single_files(&args.user);
+    if args.dry_run.is_some() {
+        return Ok("The checks have passed. Nothing was changed (dry run).\n".to_owned());
+    }
 
     let pvcs = execute::pvcs(&planned.plans).join(", ");
     let question = match planned.rest.pvcs.as_slice() {
@@ -246,6 +252,10 @@ impl Planned<'_> {
 
         for plan in plans {
             effects::describe(plan, &connection.namespace);
+        }
+
+        if plans.iter().any(|plan| plan.changes.is_some()) {
+            tell!("  Files that are written after this check are also deleted or replaced.");
         }
 
         for workload in workloads {

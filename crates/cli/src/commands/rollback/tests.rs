@@ -750,3 +750,16 @@ async fn answer_other_than_yes_or_no_is_asked_again() {
     let confirmed = env.answer(ROLLBACK, &["y", " YES "]).await;
     assert_eq!(confirmed.assert_has("no file to delete or replace").code, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn dry_run_shows_the_review_and_changes_nothing() {
+    let env = changed().await;
+    for flags in ["--dry-run", "--dry-run=server --yes"] {
+        env.ok(&format!("{ROLLBACK} {flags}"))
+            .await
+            .assert_has("Files to delete: v2")
+            .assert_has("written after this check are also deleted");
+        assert_eq!((env.take_steps(), contents(&env)), ("check".into(), "v2".into()));
+        assert!(env.names("restores").is_empty() && env.get(LEASE).is_null());
+    }
+}
