@@ -1,6 +1,7 @@
 //! Sends requests to a console whose cluster has fixed objects.
 
 mod live;
+mod pictures;
 
 use axum::body::{Body, to_bytes};
 use axum::http::HeaderMap;
@@ -127,42 +128,6 @@ async fn read(response: Response) -> (u16, HeaderMap, String) {
     let (head, body) = response.into_parts();
     let text = String::from_utf8(to_bytes(body, usize::MAX).await.unwrap().to_vec()).unwrap();
     (head.status.as_u16(), head.headers, text.replace("&#x2f;", "/"))
-}
-
-/// The scene of `docs/held-deletion.png`. Saves the page to the file `SAVE_CONSOLE_PAGE`, if that is set.
-#[tokio::test(start_paused = true)]
-#[ignore = "slow"]
-async fn deleting_a_schedule_with_four_weeks_of_backups_is_held() {
-    let env = TestEnv::new().await;
-    env.init("").await;
-    env.add_application("shop", "wiki", &["wiki"]).await;
-    env.set_files("wiki", &[("v1", 740 << 20)]);
-    env.ok("protect deployment/wiki --keep daily=30").await;
-    env.put(
-        "snapshotschedules/wiki",
-        json!({ "spec": { "deletion": { "onScheduleDelete": "Delete" } } }),
-    );
-
-    // From noon to the end of the hour in which the schedule runs.
-    env.advance("15h").await;
-    for _ in 1..28 {
-        env.advance("1d").await;
-    }
-    env.advance("6h").await;
-    env.delete("snapshotschedules/wiki");
-    env.settle().await;
-
-    let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
-    let browser = Browser { console, env };
-    let deletions = browser.get("deletions?ns=shop").await;
-
-    if let Some(path) = std::env::var_os("SAVE_CONSOLE_PAGE") {
-        std::fs::write(path, &deletions).unwrap();
-    }
-    assert!(
-        deletions.contains("holds the deletion of 28 backups"),
-        "{deletions}"
-    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,8 @@ use anyhow::{Context as _, Result};
 use clap::Parser;
 
 use crate::{
-    DEVTOOLS_COMMANDS, cargo, cluster, demo, deploy, dist, exit_code, paths, record_format, sh, test,
+    DEVTOOLS_COMMANDS, cargo, cluster, demo, deploy, dist, exit_code, paths, pictures, record_format, sh,
+    test,
 };
 
 /// Development commands of Holdfast.
@@ -24,6 +25,8 @@ enum Command {
     Deploy(deploy::Args),
     /// Build the release files: images, chart, plugin and checksums.
     Dist(dist::Args),
+    /// Retake the screenshots and the recording of the demo in docs/.
+    Pictures(pictures::Args),
     /// Record what a commit stores, for the tests of later versions.
     RecordFormat(record_format::Args),
     /// Run lints and tests.
@@ -41,6 +44,7 @@ pub fn run() -> ExitCode {
         Command::Demo(demo) => demo::exec(&demo, &args),
         Command::Deploy(args) => deploy::run(&args),
         Command::Dist(args) => dist::run(&args),
+        Command::Pictures(args) => pictures::run(&args),
         Command::RecordFormat(args) => record_format::run(&args),
         // Print no error after the summary line.
         Command::Test(args) => match test::run(&args) {

@@ -10,6 +10,7 @@ pub mod commit;
 pub mod demo;
 pub mod deploy;
 pub mod dist;
+mod pictures;
 mod record_format;
 pub mod test;
 
