@@ -117,6 +117,24 @@ fn navigation(contents: &str) -> impl Iterator<Item = (&str, &str)> {
         .map(|line| line.split_once(' ').unwrap_or((line, "")))
 }
 
+/// Whether `contents.txt` has a line for this page.
+fn is_listed(contents: &str, page: &str) -> bool {
+    navigation(contents).any(|(path, _)| path == page)
+}
+
+/// The file names of a directory's pages, except its index.
+fn page_names(directory: &Path) -> Result<Vec<String>> {
+    let paths = entries(directory)?;
+    let pages = paths
+        .iter()
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"));
+    let names = pages.filter_map(|path| path.file_name()?.to_str());
+    Ok(names
+        .filter(|name| !matches!(*name, "index.md" | "README.md"))
+        .map(str::to_owned)
+        .collect())
+}
+
 /// The text of `docs/README.md`: the site's navigation, without the pages that a checkout lacks.
 ///
 /// # Errors
@@ -126,16 +144,35 @@ pub fn index(workspace: &Path) -> Result<String> {
     let mut index =
         "# Documentation\n\n<!-- `cargo xtask generate` writes this page from book/contents.txt. -->\n\n"
             .to_owned();
+    let item = |page: &str, label: &str| -> Result<String> {
+        let link = page
+            .strip_prefix("docs/")
+            .map_or(format!("../{page}"), str::to_owned);
+        Ok(format!(
+            "- [{}]({link})\n",
+            label_or_title(label, &workspace.join(page))?
+        ))
+    };
     for (path, label) in navigation(&contents) {
-        let path = path.trim_end_matches('*').replace("index.md", "README.md");
-        let page = workspace.join(&path);
+        let page = path.replace("index.md", "README.md");
         if path == "#" {
             index.push_str(&format!("\n## {label}\n\n"));
-        } else if !matches!(path.as_str(), "docs/" | "docs/README.md") && page.exists() {
-            let link = path
-                .strip_prefix("docs/")
-                .map_or(format!("../{path}"), str::to_owned);
-            index.push_str(&format!("- [{}]({link})\n", label_or_title(label, &page)?));
+        } else if let Some(directory) = path.strip_suffix('*') {
+            if !workspace.join(directory).exists() {
+                continue;
+            }
+            let indent = if label.is_empty() { "" } else { "  " };
+            if !label.is_empty() {
+                index.push_str(&format!("- {label}\n"));
+            }
+            for name in page_names(&workspace.join(directory))? {
+                let page = format!("{directory}{name}");
+                if !is_listed(&contents, &page) {
+                    index.push_str(&format!("{indent}{}", item(&page, "")?));
+                }
+            }
+        } else if page != "docs/README.md" && workspace.join(&page).exists() {
+            index.push_str(&item(&page, label)?);
         }
     }
     Ok(index)
@@ -144,7 +181,6 @@ pub fn index(workspace: &Path) -> Result<String> {
 /// Converts `contents.txt` to mdBook's `SUMMARY.md`, and writes the index pages of directories.
 fn summary(source: &Path, contents: &str) -> Result<String> {
     let mut summary = "# Summary\n".to_owned();
-    let is_listed = |page: &str| contents.lines().any(|line| line.split(' ').next() == Some(page));
     for (path, label) in navigation(contents) {
         if path == "#" {
             summary.push_str(&format!("\n# {label}\n\n"));
@@ -160,13 +196,12 @@ fn summary(source: &Path, contents: &str) -> Result<String> {
         if !label.is_empty() {
             summary.push_str(&format!("- [{label}]({directory}index.md)\n"));
         }
-        for page in entries(&source.join(directory))? {
-            let name = page.file_name().unwrap_or_default().to_string_lossy();
-            if name.ends_with(".md") && name != "index.md" {
-                index.push_str(&format!("- [{}]({name})\n", title(&page)?));
-                if !is_listed(&format!("{directory}{name}")) {
-                    summary.push_str(&format!("{indent}- [{}]({directory}{name})\n", title(&page)?));
-                }
+        for name in page_names(&source.join(directory))? {
+            let page = format!("{directory}{name}");
+            let title = title(&source.join(&page))?;
+            index.push_str(&format!("- [{title}]({name})\n"));
+            if !is_listed(contents, &page) {
+                summary.push_str(&format!("{indent}- [{title}]({page})\n"));
             }
         }
         let index_page = source.join(directory).join("index.md");
