@@ -35,12 +35,14 @@ impl Operand for RepositoryKey {
     }
 }
 
-/// A command line of the plugin. It is displayed as `kubectl holdfast WORDS [-n NAMESPACE | -A]  [# COMMENT]`.
+/// A command line of the plugin. It is displayed as `kubectl holdfast WORDS [-n NAMESPACE | -A] [-- ARGUMENTS]  [# COMMENT]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[must_use]
 pub struct Command {
     words: String,
     scope: Option<String>,
+    /// The positional arguments that follow `--`, each with a leading space.
+    trailing: String,
     comment: Option<String>,
 }
 
@@ -50,6 +52,7 @@ impl Command {
         Self {
             words: words.to_owned(),
             scope: None,
+            trailing: String::new(),
             comment: None,
         }
     }
@@ -64,11 +67,14 @@ impl Command {
         }
     }
 
-    /// Adds a positional argument. A value that starts with `-` gets the prefix `./`, so that it is not read as a flag.
-    pub fn arg(self, value: impl Display) -> Self {
+    /// Adds a positional argument. From the first that starts with `-`, they follow `--`, so that none is read as a flag.
+    pub fn arg(mut self, value: impl Display) -> Self {
         let value = value.to_string();
-        let prefix = if value.starts_with('-') { "./" } else { "" };
-        self.push(&quote(&format!("{prefix}{value}")))
+        if !value.starts_with('-') && self.trailing.is_empty() {
+            return self.push(&quote(&value));
+        }
+        self.trailing += &format!(" {}", quote(&value));
+        self
     }
 
     /// Adds a positional argument for each value.
@@ -146,6 +152,9 @@ impl Display for Command {
         write!(f, "kubectl holdfast {}", self.words)?;
         if let Some(scope) = &self.scope {
             write!(f, " {scope}")?;
+        }
+        if !self.trailing.is_empty() {
+            write!(f, " --{}", self.trailing)?;
         }
         match &self.comment {
             Some(comment) => write!(f, "  # {comment}"),

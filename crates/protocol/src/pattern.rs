@@ -7,7 +7,7 @@ use globset::{GlobBuilder, GlobMatcher};
 /// slash to paths from the volume's root.
 ///
 /// The text matches both literally and as a glob, because names can contain wildcards. It matches a name as it is stored
-/// and as it is shown, in either of Unicode's composed and decomposed forms.
+/// and as it is shown, in either of Unicode's composed and decomposed forms, and with any kind of space.
 pub struct Pattern {
     literal: String,
     glob: Option<GlobMatcher>,
@@ -48,6 +48,8 @@ impl Pattern {
 }
 
 fn fold(text: &str, ignores_case: bool) -> String {
+    // A no-break space looks like any other, and macOS puts one into the names of screenshots.
+    let text = &text.replace(|c: char| c.is_whitespace() && !c.is_control(), " ");
     if ignores_case {
         // `str::to_lowercase` has a different sigma at the end of a word, where a part of a name may end.
         composed(
@@ -84,6 +86,7 @@ mod tests {
             (r"a\tb", b"a\tb", [true, true]),
             (r"a\b", br"a\b", [true, true]),
             (r"caf\xe9", b"caf\xe9", [true, true]),
+            ("at 9.41 AM.png", "at 9.41\u{202f}AM.png".as_bytes(), [true, true]),
             ("a b", b"a\tb", [false, false]),
             ("docs", b"docs/notes", [false, false]),
             ("/*.md", b"docs/a.md", [false, false]),

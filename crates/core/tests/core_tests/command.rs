@@ -22,6 +22,6 @@ fn values_cannot_add_flags_or_commands() {
         .comment("x\nid");
     assert_eq!(
         command.to_string(),
-        r"kubectl holdfast cat ./--yes 'a'\''; $(id) ' --at=--yes  # x id"
+        r"kubectl holdfast cat --at=--yes -- --yes 'a'\''; $(id) '  # x id"
     );
 }
