@@ -123,7 +123,7 @@ async fn connect(
 
     let connecting = format!("Job {} is connecting to the repository.", mover.key());
     let (mut reason, mut message) = match jobs::start(ctx, mover).await {
-        Ok(_) if facts.is_probe() => return Ok(POLL),
+        Ok(_) if facts.is_probe() || facts.repeats_failure() => return Ok(POLL),
         Ok(_) => (RepositoryReason::Connecting, connecting),
         Err(StartError::Blocked(blocked)) => (blocked.reason.into(), blocked.message),
         Err(StartError::Failed(error)) => return Err(error),

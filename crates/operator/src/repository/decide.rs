@@ -231,7 +231,7 @@ fn decide_bootstrap(
         return RepositoryStep::Failed(reason, message, retry_at);
     }
 
-    if facts.is_probe() {
+    if facts.is_probe() || facts.repeats_failure() {
         return keep_state(&facts.view, failures, BOOTSTRAP_RECHECK);
     }
     RepositoryStep::Report(

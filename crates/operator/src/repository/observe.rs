@@ -43,6 +43,12 @@ pub struct RepositoryFacts {
 }
 
 impl RepositoryFacts {
+    /// Whether the next connection repeats one that failed. The status then keeps the error until there is a new result.
+    pub fn repeats_failure(&self) -> bool {
+        let mut connection = self.view.status.connection.iter();
+        self.settings_unchanged() && connection.any(|connection| connection.failures > 0)
+    }
+
     /// Whether the last connection attempt used the current settings and Secrets.
     pub fn settings_unchanged(&self) -> bool {
         let connection = self.view.status.connection.as_ref();

@@ -44,6 +44,11 @@ pub fn observe(
         if let Some(done) =
             bound.and_then(|it| it.provenance.restored.filter(|done| done.at >= it.created_at))
         {
+            // A backup that was taken here after that restore belongs with the other PVC's present data.
+            let is_local = newest.cluster.is_none() && facts.namespace() == facts.source_namespace();
+            if is_local && newest.data_time() > done.at {
+                continue;
+            }
             let mut entries = newer::history(ctx, &key(pvc)).entries.into_iter();
             restored
                 .extend(entries.find(|it| it.started_at().as_second() == done.backup_started_at.as_second()));
