@@ -37,7 +37,7 @@ use crate::backups::selection;
 use crate::client::{connect, failure};
 use crate::commands::{
     accept, approve, backup, browse, completion, deletions, doctor, forecast, init, logs, notify, protect,
-    purge, quota, restore, rollback, snapshots, status, suspend, undelete, verify,
+    purge, quota, restore, rollback, snapshots, status, suspend, undelete, verify, version,
 };
 use crate::terminal::style::Style;
 use crate::terminal::{help, output, spinner, transcript};
@@ -110,6 +110,8 @@ enum Command {
     Quota(quota::Args),
     /// Print the script that adds this plugin to kubectl's shell completion.
     Completion(completion::Args),
+    /// Print the versions of the plugin and the operator.
+    Version(version::Args),
 }
 
 fn main() -> Result<ExitCode> {
@@ -215,6 +217,7 @@ async fn dispatch(cli: &Cli) -> Result<String> {
         Command::Quota(args) => quota::run(&connect()?, args, style).await,
         Command::Resume(args) => suspend::run(&connect()?, args, suspend::Action::Resume).await,
         Command::Doctor(args) => doctor::run(&cli.connection, args, style).await,
+        Command::Version(args) => version::run(&cli.connection, args).await,
         Command::Notify(args) => notify::run(&connect()?, args).await,
         Command::Completion(args) => Ok(completion::run(Cli::command(), args).await),
     }

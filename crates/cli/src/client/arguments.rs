@@ -18,6 +18,11 @@ fn name_of<K: Resource<DynamicType = ()>>(text: &str) -> Option<&str> {
     (found.is::<K>() && is_in_group && !name.is_empty() && !name.contains('/')).then_some(name)
 }
 
+/// Reads one item of a comma-separated list, which a user may have typed with spaces.
+pub fn item(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(text.trim().to_owned())
+}
+
 /// Whether `kind` is one of kubectl's names for a PersistentVolumeClaim.
 pub fn is_pvc(kind: &str) -> bool {
     matches!(

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::failure::{Code, failure};
 use crate::client::pages::Pages;
+use crate::client::wait::Outage;
 use crate::client::{MANAGER, credentials, kubeconfig};
 
 /// Parts of the messages with which admission, as opposed to RBAC, answers 403 Forbidden.
@@ -262,11 +263,11 @@ impl<'a> RequestInfo<'a> {
             return anyhow!("cannot {verb} {plural}: {why}; correct the name");
         }
         let kube::Error::Api(status) = &error else {
-            return anyhow!(
+            return anyhow!(Outage(format!(
                 "cannot {verb} {plural}: {}; check that the API server is reachable and that \
                  --kubeconfig, --context and the proxy settings (HTTPS_PROXY, NO_PROXY) are correct",
                 root_cause(&error)
-            );
+            )));
         };
         let message = &status.message;
 
@@ -288,6 +289,10 @@ impl<'a> RequestInfo<'a> {
                 Some(name) if message.contains(name) => self.missing_object(name),
                 Some(_) | None => self.missing_crd(),
             },
+            429 | 500.. => anyhow!(Outage(format!(
+                "the API server cannot {verb} {plural} {}: {message}",
+                self.scope()
+            ))),
             _ => anyhow!(
                 "the API server rejected the request to {verb} {plural} {}: {message}",
                 self.scope()

@@ -18,6 +18,7 @@ pub mod patch;
 mod proxy;
 pub mod text;
 pub mod tls;
+pub mod wait;
 
 use std::sync::OnceLock;
 

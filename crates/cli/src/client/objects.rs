@@ -1,14 +1,11 @@
-//! Gets, lists, watches, patches and deletes namespaced Kubernetes objects, with kubectl's `-A` and `-l` flags.
+//! Gets, lists, patches and deletes namespaced Kubernetes objects, with kubectl's `-A` and `-l` flags.
 
 use std::fmt::Debug;
-use std::pin::pin;
-use std::time::Duration;
 
 use anyhow::{Result, bail};
-use futures::StreamExt as _;
-use kube::api::{DeleteParams, ListParams, ObjectMeta, WatchEvent, WatchParams};
+use kube::Resource;
+use kube::api::{DeleteParams, ListParams, ObjectMeta};
 use kube::core::{NamespaceResourceScope, request};
-use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 
 use crate::client::connect::{Connection, RequestInfo, list_matching, scoped};
@@ -16,8 +13,6 @@ use crate::client::patch::{MergePatch, RequestMode};
 
 /// The most names that an error offers instead of a missing one.
 const MAX_ALTERNATIVES: u32 = 8;
-/// The shortest wait for a change, so that a lagging API server cache cannot cause a busy loop.
-const MIN_WAIT: Duration = Duration::from_millis(50);
 
 /// A namespaced kind with a Rust type.
 pub trait Object:
@@ -131,36 +126,6 @@ pub fn metadata(namespace: &str, name: &str) -> ObjectMeta {
         name: Some(name.to_owned()),
         namespace: Some(namespace.to_owned()),
         ..ObjectMeta::default()
-    }
-}
-
-/// Waits until `object` is modified or deleted, for at most `limit`. If it cannot be watched, waits for all of `limit`.
-pub async fn changed<K>(api: &Api<K>, object: &impl Resource, limit: Duration)
-where
-    K: Resource + Clone + Debug + DeserializeOwned,
-{
-    let event = async {
-        let params = WatchParams::default()
-            .fields(&format!("metadata.name={}", object.name_any()))
-            .disable_bookmarks();
-        // The object's own version may be too old to watch from. Version 0 starts with the cached state.
-        let mut events = pin!(api.watch(&params, "0").await.ok()?);
-        loop {
-            match events.next().await?.ok()? {
-                WatchEvent::Added(same) if same.resource_version() == object.resource_version() => {}
-                WatchEvent::Added(_) | WatchEvent::Modified(_) | WatchEvent::Deleted(_) => return Some(()),
-                WatchEvent::Bookmark(_) | WatchEvent::Error(_) => return None,
-            }
-        }
-    };
-
-    let paced = async {
-        let (changed, ()) = tokio::join!(event, tokio::time::sleep(MIN_WAIT));
-        changed
-    };
-    tokio::select! {
-        Some(()) = paced => {}
-        () = tokio::time::sleep(limit) => {}
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use holdfast_api::health::{ProblemSeverity, PvcHealth};
 use holdfast_api::{ClusterRepository, Snapshot, SnapshotPolicy, names};
 use holdfast_cache::health::{PvcState, facts};
@@ -30,6 +30,7 @@ use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Scope};
 use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::diagnosis::health;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
@@ -656,19 +657,18 @@ async fn wait_for<T>(
 ) -> Result<T> {
     spinner::describe(format!("Waiting until the operator has {what}."));
     let started = Instant::now();
-    let poll = async {
-        loop {
-            let state = read().await?;
-            if is_done(&state) {
-                return Ok(state);
-            }
-            // Each read can list a whole namespace, so the pauses grow with the wait.
-            tokio::time::sleep((started.elapsed() / 4).max(MIN_POLL_INTERVAL)).await;
-        }
-    };
-
-    let result = tokio::time::timeout(TIMEOUT, poll).await.ok();
-    result.with_context(|| {
-        format!("the operator has not {what}: check that it is running, and repeat this command")
-    })?
+    let wait = Wait::at_most(TIMEOUT, None);
+    let mut state = read().await?;
+    while !is_done(&state) {
+        ensure!(
+            !wait.is_over(),
+            "the operator has not {what}: check that it is running, and repeat this command"
+        );
+        // Each read can list a whole namespace, so the pauses grow with the wait.
+        state = wait
+            .every((started.elapsed() / 4).max(MIN_POLL_INTERVAL))
+            .next(&read)
+            .await?;
+    }
+    Ok(state)
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
 use holdfast_api::bin::Cause;
+use holdfast_api::names;
 use holdfast_core::command::Command;
 use holdfast_core::deletion::RepositoryKey;
 use jiff::Timestamp;
@@ -16,25 +17,24 @@ use crate::backups::selected_policy::BackupFilter;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::text::some_of;
-use crate::terminal::output::{Column, Output, cell, fitted_table};
+use crate::terminal::output::{Column, Format, Output, cell, name_line};
 use crate::terminal::review::{dates, minute, size};
 use crate::terminal::style::{Style, ago};
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast deletions -A    # one row for each PVC and cause
-  kubectl holdfast deletions wiki  # one row for each backup of a policy";
+  kubectl holdfast deletions wiki  # one row for each backup of a policy, as -o wide has for all";
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, mut_arg("output", |arg| arg.value_parser(Output::parser_with_name())))]
 pub struct Args {
     /// List each deleted backup of this SnapshotPolicy, PVC or workload (KIND/NAME).
     policy: Option<String>,
     /// Include all namespaces.
     #[arg(short = 'A', long)]
     all_namespaces: bool,
-    /// Output format. `wide` lists each backup.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
@@ -49,8 +49,24 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         all.retain(|deletion| wanted.matches(deletion.policy.as_deref(), deletion.pvc.as_deref()));
     }
 
-    if args.output.is_structured() {
-        return args.output.serialize(&json!({ "deletions": all }));
+    let format = args.format;
+    if format.output == Output::Name {
+        return Ok(all
+            .iter()
+            .map(|it| name_line(it.kind, names::GROUP, &it.name))
+            .collect());
+    }
+    if format.output.is_structured() {
+        return format.output.serialize(&json!({ "deletions": all }));
+    }
+
+    let rows = if args.policy.is_some() || format.is_wide() {
+        Rows::PerBackup
+    } else {
+        Rows::Grouped
+    };
+    if format.no_headers {
+        return Ok(table(&all, namespace, rows, format, clock::now()));
     }
     if all.is_empty()
         && let Some(policy) = &args.policy
@@ -60,18 +76,13 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         ));
     }
 
-    let rows = if args.policy.is_some() || args.output == Output::Wide {
-        Rows::PerBackup
-    } else {
-        Rows::Grouped
-    };
     let listed: BTreeSet<_> = all.iter().map(|deletion| Some(&deletion.uid)).collect();
     listing
         .snapshots
         .retain(|snapshot| listed.contains(&snapshot.metadata.uid.as_ref()));
     let holds = listing.explain_holds(connection, namespace).await;
 
-    let table = list(&all, namespace, rows, args.output, clock::now(), style);
+    let table = list(&all, namespace, rows, format.output, clock::now(), style);
     let summary = summarize_holds("Holdfast", &all).map(|text| style.strong(&text) + "\n\n");
     Ok(summary.unwrap_or_default() + &table + &decisions(&all, &holds, namespace, style))
 }
@@ -101,11 +112,17 @@ fn list(
         return format!("{} {scope}.\n", style.good("No deletion is held or recoverable"));
     }
 
+    table(all, namespace, rows, output.into(), now)
+        + &legend(all, namespace)
+        + &commands(all, namespace, style)
+}
+
+fn table(all: &[Deletion], namespace: Option<&str>, rows: Rows, format: Format, now: Timestamp) -> String {
     let per_backup = rows == Rows::PerBackup;
-    let wide = output == Output::Wide;
+    let wide = format.is_wide();
     let cells = groups(all, rows)
         .into_iter()
-        .map(|group| row(&group, output, now));
+        .map(|group| row(&group, format.output, now));
 
     let columns = [
         Column::new("NAMESPACE").shown_if(namespace.is_none()),
@@ -115,20 +132,12 @@ fn list(
         Column::new("BACKUPS").shown_if(!per_backup),
         Column::new("TAKEN").shown_if(wide || namespace.is_some()),
         Column::new("SIZE").shown_if(wide),
-        Column::new("CAUSE").shown_if(all.iter().any(|deletion| deletion.state != State::Held)),
+        Column::new("CAUSE"),
         Column::new("DELETED BY").shown_if(per_backup),
         Column::new("STATE"),
         Column::new(if per_backup { "EXPIRES" } else { "NEXT EXPIRY" }),
     ];
-    let optional: &[&str] = if !per_backup {
-        &["TAKEN", "NEXT EXPIRY", "CAUSE"]
-    } else if all.iter().all(|deletion| deletion.pvc == all[0].pvc) {
-        &["PVC", "DELETED BY", "EXPIRES"]
-    } else {
-        &["DELETED BY", "EXPIRES"]
-    };
-
-    fitted_table(columns, optional, wide, cells) + &legend(all, namespace) + &commands(all, namespace, style)
+    format.table(columns, cells)
 }
 
 /// The deletions of each row, by namespace, policy and PVC.

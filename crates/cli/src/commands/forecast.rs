@@ -11,7 +11,7 @@ use crate::backups::selected_policy::SelectedPolicy;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::terminal::output::{Column, Output, cell, fitted_table};
+use crate::terminal::output::{Column, Format, cell};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -24,9 +24,8 @@ pub struct Args {
     /// The SnapshotPolicy, or a PVC or a workload (KIND/NAME) that it backs up.
     #[arg(value_name = "POLICY")]
     policy: String,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
     // Last, because its help heading also applies to the flags that follow.
     #[command(flatten)]
     edit: Edit,
@@ -90,10 +89,10 @@ pub async fn run(connection: &Connection, Command::Retention(args): &Command) ->
         &pvcs.unwrap_or_default(),
         clock::now(),
     );
-    render(&target, outcomes, args.output)
+    render(&target, outcomes, args.format)
 }
 
-fn render(target: &SelectedPolicy, mut outcomes: Vec<RetentionOutcome>, output: Output) -> Result<String> {
+fn render(target: &SelectedPolicy, mut outcomes: Vec<RetentionOutcome>, format: Format) -> Result<String> {
     let policy = &target.policy;
     outcomes.retain(|outcome| target.selects(outcome.pvc.as_deref()));
     let pruned = outcomes
@@ -102,8 +101,8 @@ fn render(target: &SelectedPolicy, mut outcomes: Vec<RetentionOutcome>, output: 
         .count();
     let kept = outcomes.len() - pruned;
 
-    if output.is_structured() {
-        return output.serialize(&json!({
+    if format.output.is_structured() {
+        return format.output.serialize(&json!({
             "retention": policy.spec.retention, "kept": kept, "pruned": pruned, "snapshots": outcomes,
         }));
     }
@@ -129,14 +128,17 @@ fn render(target: &SelectedPolicy, mut outcomes: Vec<RetentionOutcome>, output: 
     });
 
     let columns = ["SNAPSHOT", "PVC", "ENDED", "OUTCOME", "KEPT BY"].map(Column::new);
+    let table = format.table(columns, rows);
+    if format.no_headers {
+        return Ok(table);
+    }
     let when = if policy.spec.suspend {
         " once the policy is resumed"
     } else {
         ""
     };
     Ok(format!(
-        "{}\nRetention would keep {kept} and prune {pruned}{when}. Nothing was changed.\n",
-        fitted_table(columns, &["PVC", "ENDED"], output == Output::Wide, rows)
+        "{table}\nRetention would keep {kept} and prune {pruned}{when}. Nothing was changed.\n"
     ))
 }
 
@@ -144,7 +146,7 @@ fn render(target: &SelectedPolicy, mut outcomes: Vec<RetentionOutcome>, output: 
 mod tests {
     use super::*;
     use crate::fixtures::{lines, now, policy, snapshot};
-    use crate::terminal::output::fits;
+    use crate::terminal::output::Output;
     use holdfast_api::names;
 
     #[test]
@@ -169,7 +171,7 @@ mod tests {
             render(
                 target,
                 retention::preview(&target.policy, snapshots, &[], now),
-                output,
+                Format::from(output),
             )
         };
         let mut target = SelectedPolicy { policy, pvcs: None };
@@ -188,13 +190,6 @@ mod tests {
                 "Retention would keep 5 and prune 2. Nothing was changed.",
             ]
         );
-
-        let name = "home-assistant-config-rollback-251231-020000123-0-safety";
-        let long = snapshot(name, |s| {
-            s["status"]["timing"]["endTime"] = json!("2025-12-31T02:00:00Z")
-        });
-        let text = render(&target, &[long], Output::Table, now()).unwrap();
-        assert!(text.contains(name) && fits(&text), "{text}");
 
         target.policy.spec.retention = None;
         let text = render(&target, &snapshots, Output::Table, now()).unwrap();

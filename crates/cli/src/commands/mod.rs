@@ -24,3 +24,4 @@ pub mod status;
 pub mod suspend;
 pub mod undelete;
 pub mod verify;
+pub mod version;

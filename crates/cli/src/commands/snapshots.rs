@@ -25,19 +25,19 @@ use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects::{self, Scope};
 use crate::client::text::printable;
-use crate::terminal::output::{self, Column, Output, cell, fitted_table, note};
-use crate::terminal::style::{bytes, span};
+use crate::terminal::output::{self, Column, Format, Output, cell, note};
+use crate::terminal::style::bytes;
 use crate::terminal::transcript;
 
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("output", |arg| arg.value_parser(Output::parser_with_name())))]
 pub struct Args {
     /// Show only the backups of this PVC, or of the PVCs of this SnapshotPolicy or workload (KIND/NAME).
     policy: Option<String>,
     #[command(flatten)]
     scope: Scope,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// Points to the recycle bin if it has backups of `policy`, or any backups if `policy` is `None`.
@@ -72,14 +72,14 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     let live = history::read_live(connection, scope).await.unwrap_or_default();
     let pvcs = objects::list(connection, scope, None).await.unwrap_or_default();
     let lost = with_lost_data(&all, &pvcs, &live);
-    let kept = kept_by(&all, &pvcs, &live, args.output);
+    let kept = kept_by(&all, &pvcs, &live, args.format.output);
     let wanted = match &args.policy {
         Some(argument) => keep_selected(connection, argument, &mut all, &live).await?,
         None => None,
     };
 
-    if args.output.is_structured() {
-        return args.output.serialize(&output::list(&all));
+    if args.format.output.is_structured() {
+        return args.format.output.serialize(&output::list(&all));
     }
     if all.is_empty() {
         if is_complete {
@@ -101,14 +101,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
 
-    let rows = all.iter().map(|snapshot| row(snapshot, &lost, &kept)).collect();
-    let name = wanted.map(|wanted| wanted.policy);
-    let names_policy = args.policy.is_some() && all.iter().any(|snapshot| taken_by(snapshot) != name);
-    let has_exemption = kept
-        .values()
-        .flatten()
-        .any(|why| why.is_loss() || *why == KeepReason::LastGood);
-    Ok(table(rows, args, names_policy, has_exemption))
+    let rows = all.iter().map(|snapshot| row(snapshot, &lost, &kept));
+    Ok(args.format.table(columns(args), rows))
 }
 
 /// Keeps the Snapshots of the policy that `argument` names, and the histories of the PVCs that it selects. Returns that
@@ -152,51 +146,23 @@ async fn keep_selected(
     Ok(wanted)
 }
 
-/// How the table shows when a backup started.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TimeColumn {
-    Started,
-    Age,
-}
-
-fn columns(args: &Args, time: TimeColumn) -> [Column; 14] {
-    let wide = args.output == Output::Wide;
+fn columns(args: &Args) -> [Column; 13] {
+    let wide = args.format.is_wide();
     [
         Column::new("NAMESPACE").shown_if(args.scope.all_namespaces),
         Column::new("NAME"),
         Column::new("POLICY"),
         Column::new("PVC"),
         Column::new("STATUS"),
-        Column::new("STARTED").shown_if(time == TimeColumn::Started),
-        Column::new("AGE").shown_if(time == TimeColumn::Age),
-        Column::new("DURATION"),
+        Column::new("STARTED"),
+        Column::new("DURATION").shown_if(wide),
         Column::new("SIZE"),
         Column::new("KEPT BY"),
-        Column::new("ID"),
+        Column::new("ID").shown_if(wide),
         Column::new("ADDED").shown_if(wide),
         Column::new("REPOSITORY").shown_if(wide),
         Column::new("DESCRIPTION").shown_if(wide),
     ]
-}
-
-/// The table with start times or, if that does not fit, with ages. With `names_policy`, it never omits that column.
-/// With `has_exemption`, it omits `KEPT BY` last, because the rules do not explain the list.
-fn table(rows: Vec<[String; 14]>, args: &Args, names_policy: bool, has_exemption: bool) -> String {
-    let wide = args.output == Output::Wide;
-    let mut optional = vec!["ID", "DURATION"];
-    optional.extend((!has_exemption).then_some("KEPT BY"));
-    let without_size = [&optional[..], &["SIZE"]].concat();
-    optional.extend((!names_policy).then_some("POLICY"));
-    for optional in [&without_size, &optional] {
-        let text = fitted_table(columns(args, TimeColumn::Started), optional, wide, rows.clone());
-        if wide || output::fits(&text) {
-            return text;
-        }
-    }
-
-    // The longest names, those of safety backups and of a run's further PVCs, contain the PVC's name.
-    optional.extend(["PVC", "SIZE", "KEPT BY"]);
-    fitted_table(columns(args, TimeColumn::Age), &optional, wide, rows)
 }
 
 type KeptBy = BTreeMap<ObjectKey, Vec<KeepReason>>;
@@ -310,7 +276,7 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     state
 }
 
-fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy) -> [String; 14] {
+fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy) -> [String; 13] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
@@ -330,7 +296,6 @@ fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy) -> [Strin
         cell(pvc(snapshot)),
         state(snapshot, lost),
         cell(data_time(snapshot).map(|time| format!("{time:.0}"))),
-        cell(data_time(snapshot).map(|time| span(clock::now().duration_since(time)))),
         cell(display.duration),
         cell(display.size),
         cell(reasons.reduce(|all, next| format!("{all},{next}"))),

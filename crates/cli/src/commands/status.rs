@@ -15,7 +15,7 @@ use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::report::{PvcRow, Report, RepositoryRow};
 use crate::terminal::findings::{by_reason, count, summary};
-use crate::terminal::output::{Column, Output, cell, fitted_table};
+use crate::terminal::output::{Column, Format, cell};
 use crate::terminal::restore_test::age_and_duration;
 use crate::terminal::style::{Style, ago, bytes};
 
@@ -26,15 +26,16 @@ const TIMELINE: &str = "LAST 14 DAYS";
 const SECONDS_PER_DAY: i64 = 86_400;
 
 #[derive(Debug, clap::Args)]
-#[command(after_help = "The label selector applies to SnapshotPolicies.")]
+#[command(
+    after_help = "The label selector applies to SnapshotPolicies. -o wide adds columns, and names every unprotected PVC."
+)]
 pub struct Args {
     #[command(flatten)]
     scope: Scope,
     #[command(flatten)]
     operator: OperatorArgs,
-    /// Output format. `wide` adds the columns that do not fit in 100 characters, and names every unprotected PVC.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
@@ -42,15 +43,18 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         Inventory::read_up_to_date(connection, &args.scope, &args.operator.operator_namespace).await?;
     let now = clock::now();
     let report = Report::new(&inventory, now);
-    if args.output.is_structured() {
-        return args.output.serialize(&report);
+    if args.format.output.is_structured() {
+        return args.format.output.serialize(&report);
     }
 
     let layout = Layout {
         all_namespaces: args.scope.all_namespaces,
-        wide: args.output == Output::Wide,
+        format: args.format,
         now,
     };
+    if args.format.no_headers {
+        return Ok(layout.pvcs(&report.pvcs).unwrap_or_default());
+    }
     let pvcs = layout
         .pvcs(&report.pvcs)
         .unwrap_or_else(|| format!("No PVC is protected {}.\n", args.scope.describe_empty(connection)));
@@ -71,7 +75,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
 /// Formats the sections. A table without rows is `None`.
 struct Layout {
     all_namespaces: bool,
-    wide: bool,
+    format: Format,
     now: Timestamp,
 }
 
@@ -84,7 +88,7 @@ impl Layout {
             Column::new("BACKEND"),
             Column::new("STATUS"),
             Column::new("STORED"),
-            Column::new("RECOVERABLE").shown_if(all.iter().any(|row| row.binned > 0)),
+            Column::new("RECOVERABLE"),
         ];
 
         let rows = all.iter().map(|row| {
@@ -98,37 +102,32 @@ impl Layout {
                 row.binned.to_string(),
             ]
         });
-        self.table(columns, &["BACKEND", "KIND"], rows)
+        self.table(columns, rows)
     }
 
     fn pvcs(&self, all: &[PvcRow]) -> Option<String> {
-        // The rows of one PVC are adjacent, and need the column that tells them apart.
-        let mut same_pvc = all
-            .iter()
-            .zip(all.iter().skip(1))
-            .filter(|(a, b)| (&a.namespace, &a.pvc) == (&b.namespace, &b.pvc));
-        let has_two_policies = same_pvc.clone().any(|(a, b)| a.policy != b.policy);
-        let has_two_repositories = same_pvc.any(|(a, b)| a.repository != b.repository);
+        // Rows that differ only in their repository need it to be told apart.
+        let has_two_repositories = all
+            .array_windows()
+            .any(|[a, b]| (&a.namespace, &a.pvc, &a.policy) == (&b.namespace, &b.pvc, &b.policy));
 
         let columns = [
             Column::new("NAMESPACE").shown_if(self.all_namespaces),
             Column::new("PVC"),
             Column::new("POLICY"),
-            Column::new("REPOSITORY").shown_if(self.wide || has_two_repositories),
+            Column::new("REPOSITORY").shown_if(self.format.is_wide()),
             Column::new("STATUS"),
             Column::new("LAST GOOD"),
             Column::new("SIZE"),
-            Column::new("COPY METHOD").shown_if(self.wide),
-            Column::new("VERIFIED").shown_if(self.wide),
-            Column::new("TEST PASSED").shown_if(all.iter().any(|row| row.test.is_some())),
+            Column::new("COPY METHOD").shown_if(self.format.is_wide()),
+            Column::new("VERIFIED").shown_if(self.format.is_wide()),
+            Column::new("TEST PASSED").shown_if(self.format.is_wide()),
             Column::new("NEXT"),
             Column::new("BACKUPS"),
-            Column::new("DISCOVERED").shown_if(self.wide),
-            Column::new("OLDEST").shown_if(self.wide),
+            Column::new("DISCOVERED").shown_if(self.format.is_wide()),
+            Column::new("OLDEST").shown_if(self.format.is_wide()),
             Column::new(TIMELINE),
         ];
-        let mut optional = vec!["NEXT", "POLICY", "BACKUPS", "TEST PASSED", "SIZE"];
-        optional.retain(|heading| *heading != "POLICY" || !has_two_policies);
 
         let rows = all.iter().map(|row| {
             let footnote = if row.by_others > 0 { "*" } else { "" };
@@ -136,7 +135,11 @@ impl Layout {
             [
                 row.namespace.clone(),
                 row.pvc.clone(),
-                cell(row.policy.as_ref()),
+                if has_two_repositories && !self.format.is_wide() {
+                    format!("{} ({})", cell(row.policy.as_ref()), row.repository)
+                } else {
+                    cell(row.policy.as_ref())
+                },
                 row.repository.clone(),
                 row.state.label.clone(),
                 self.when(row.last_good),
@@ -159,7 +162,10 @@ impl Layout {
             ]
         });
 
-        let mut text = self.table(columns, &optional, rows)?;
+        let mut text = self.table(columns, rows)?;
+        if self.format.no_headers {
+            return Some(text);
+        }
         if text.contains('*') {
             text += "(* includes backups that another policy or cluster took)\n";
         }
@@ -182,7 +188,7 @@ impl Layout {
                 limit.usage(),
             ]
         });
-        self.table(columns, &["QUOTA"], rows)
+        self.table(columns, rows)
     }
 
     fn running(&self, all: &[Running]) -> Option<String> {
@@ -203,14 +209,14 @@ impl Layout {
                 cell(run.progress),
             ]
         });
-        self.table(columns, &["STARTED", "PVC"], rows)
+        self.table(columns, rows)
     }
 
     /// One entry for each reason, and the verdict.
     fn problems(&self, report: &Report, scope: Option<&str>, style: Style) -> String {
         let groups = by_reason(&report.problems);
         let mut lines: Vec<_> = groups.iter().flat_map(|group| summary(group, style)).collect();
-        if self.wide && !report.uncovered_pvcs.is_empty() {
+        if self.format.is_wide() && !report.uncovered_pvcs.is_empty() {
             lines.push(format!(
                 "PVCs that no policy backs up: {}",
                 report.uncovered_pvcs.join(", ")
@@ -233,11 +239,10 @@ impl Layout {
     fn table<const N: usize>(
         &self,
         columns: [Column; N],
-        optional: &[&str],
         rows: impl Iterator<Item = [String; N]> + Clone,
     ) -> Option<String> {
         rows.clone().next()?;
-        Some(fitted_table(columns, optional, self.wide, rows))
+        Some(self.format.table(columns, rows))
     }
 
     fn when(&self, time: Option<Timestamp>) -> String {

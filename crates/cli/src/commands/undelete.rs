@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::bin::Cause;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{Snapshot, names};
@@ -26,6 +26,7 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::operator::{DEPLOYMENT, enforces_quota};
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::client::{arguments, objects};
 use crate::terminal::output::{Output, note, print};
 use crate::terminal::spinner;
@@ -33,7 +34,6 @@ use crate::terminal::{prompt, submit, transcript};
 
 /// Maximum number of snapshots that table output names for each result.
 const MAX_SHOWN: usize = 20;
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the operator to schedule a scan.
 const MAX_SCAN_REQUEST_WAIT: Duration = Duration::from_mins(2);
 
@@ -246,6 +246,7 @@ pub async fn run(connection: &Connection, args: &Args, namespace_choice: Namespa
         return Ok(text);
     }
     print(&text)?;
+    transcript::update(|transcript| transcript.has_result = !report.undeleted.is_empty());
     let message = format!(
         "{} did not come back; see `{}`",
         holdfast_core::units::count(report.failed.len(), "backup"),
@@ -307,12 +308,14 @@ async fn wait(
     report: &mut Report,
 ) -> Result<()> {
     let mut missing = BTreeSet::new();
-    while !requested.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+    let wait = Wait::until(deadline);
+    while !requested.is_empty() && !wait.is_over() {
         let remaining = holdfast_core::units::count(requested.len(), "backup");
         spinner::describe(format!("Waiting for the operator to undelete {remaining}."));
-        tokio::time::sleep(POLL_INTERVAL).await;
-
-        let listing = Listing::read(connection, namespace).await?;
+        let listing = wait
+            .next(async || Listing::read(connection, namespace).await)
+            .await;
+        let listing = listing.with_context(|| submit::OutOfSight("the undeletion".to_owned()))?;
         report.collect(&mut requested, &mut missing, &listing);
     }
 
@@ -328,8 +331,7 @@ async fn wait(
 /// Waits until the status shows the scans that read the settings of deleted policies. Before that, `protect` would use
 /// default settings. A timeout is only a warning, because the backups have been undeleted.
 async fn wait_for_scan_requests(connection: &Connection, undeleted: &[Undeleted], deadline: Option<Instant>) {
-    let limit = Instant::now() + MAX_SCAN_REQUEST_WAIT;
-    let deadline = deadline.map_or(limit, |deadline| deadline.min(limit));
+    let wait = Wait::at_most(MAX_SCAN_REQUEST_WAIT, deadline);
 
     // One scan covers all backups that a namespace has in a repository.
     let mut last_backups = BTreeMap::new();
@@ -341,13 +343,10 @@ async fn wait_for_scan_requests(connection: &Connection, undeleted: &[Undeleted]
 
     for ((namespace, repository), name) in last_backups {
         let connection = connection.in_namespace(namespace);
-
-        // A failed request is repeated.
-        while needs_scan_request(&connection, repository, name)
-            .await
-            .unwrap_or(true)
-        {
-            if Instant::now() >= deadline {
+        let read = async || needs_scan_request(&connection, repository, name).await;
+        let mut is_needed = wait.read(&read).await;
+        while !matches!(is_needed, Ok(false)) {
+            if is_needed.is_err() || wait.is_over() {
                 transcript::warn(&format!(
                     "the operator has not read the settings of the deleted policy in namespace {namespace} from \
                      repository {} yet. Until it has, `protect` uses default settings, which can prune these backups.",
@@ -357,7 +356,7 @@ async fn wait_for_scan_requests(connection: &Connection, undeleted: &[Undeleted]
             }
 
             spinner::describe("Waiting for the operator to schedule a repository scan.");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            is_needed = wait.next(&read).await;
         }
     }
 }
@@ -469,6 +468,15 @@ async fn select_by_pvcs<'a>(
 fn select<'a>(all: &'a [Deletion], object: &str, namespace: &str) -> Result<Vec<&'a Deletion>> {
     if let Ok(key) = arguments::repository(object, namespace) {
         return Ok(select_held_policies(all, &key));
+    }
+
+    // The PVC and its policy may be gone.
+    if let Some((_, pvc)) = object.split_once('/').filter(|(kind, _)| arguments::is_pvc(kind)) {
+        let is_of_pvc = |it: &&Deletion| it.namespace == namespace && it.pvc.as_deref() == Some(pvc);
+        let of_pvc = all.iter().filter(is_of_pvc);
+        if of_pvc.clone().next().is_some() {
+            return Ok(of_pvc.filter(|deletion| deletion.is_unusual()).collect());
+        }
     }
 
     if let Ok(policy) = arguments::policy(object) {

@@ -1,7 +1,6 @@
 //! `kubectl holdfast verify`: checks a SnapshotPolicy's backups now and waits for the result.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
@@ -22,11 +21,10 @@ use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::terminal::restore_test::run_tests;
 use crate::terminal::transcript::tell;
 use crate::terminal::{choose, output, spinner, submit};
-
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -62,7 +60,7 @@ async fn check_backups(
 
     tell!("policy/{name}: Verifying the backups.");
     let mut report = wait(connection, target, deadline).await?;
-    output::print(&report.lines)?;
+    let have_checks_passed = report.problems.is_empty();
 
     report
         .problems
@@ -78,6 +76,10 @@ async fn check_backups(
     note_former_repositories(&backups, target);
     report.problems.extend(vanished(connection, &backups));
 
+    // Checks of the remaining backups must not suggest that all is well.
+    if report.problems.is_empty() || !have_checks_passed {
+        output::print(&report.lines)?;
+    }
     ensure!(report.problems.is_empty(), "{}", report.problems.join("\n"));
     Ok(())
 }
@@ -143,16 +145,13 @@ async fn wait(connection: &Connection, target: &SelectedPolicy, deadline: Option
         .namespace(&connection.namespace);
     spinner::describe(format!("Verifying the backups. For details: {logs}"));
 
-    let mut errors = submit::PollErrors::default();
+    let wait = Wait::until(deadline);
     loop {
         ensure!(
-            deadline.is_none_or(|deadline| Instant::now() < deadline),
+            !wait.is_over(),
             "timed out waiting for the verification of policy/{name}: see `{logs}`"
         );
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(policy) = errors.tolerate(objects::get::<SnapshotPolicy>(connection, &name).await)? else {
-            continue;
-        };
+        let policy: SnapshotPolicy = wait.next(async || objects::get(connection, &name).await).await?;
 
         let request = policy.annotations().get(names::RUN_REQUESTED);
         ensure!(

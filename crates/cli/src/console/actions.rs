@@ -107,8 +107,14 @@ async fn command_line(connection: &Connection, params: &Params) -> Result<Vec<St
     }
 
     match params.page.as_str() {
-        "undelete" if is_for_all && params.namespace()?.is_none() => params.confirmed()?,
-        "backup" | "undelete" => {}
+        "undelete" => {
+            if is_for_all && params.namespace()?.is_none() {
+                params.confirmed()?;
+            }
+            // The command asks only before it exceeds a quota, and its warning stays on the page.
+            words.push("--yes".to_owned());
+        }
+        "backup" => {}
         "protect" => {
             words.extend(params.get("policy").map(|policy| format!("--name={policy}")));
             words.extend(params.get("privileged").map(|_| "--privileged=false".to_owned()));
@@ -166,11 +172,12 @@ pub async fn launch(
         action.words == words && action.namespace == namespace && action.task.result().is_none()
     });
     if !is_running {
-        // This action answers an open confirmation, or can make it outdated.
-        console
-            .actions
-            .borrow_mut()
-            .retain(|action| action.namespace != namespace || !action.task.transcript().needs_confirmation);
+        // A rollback answers the open confirmation of its backup or PVC, or makes it outdated.
+        console.actions.borrow_mut().retain(|action| {
+            let has_same_pvc = action.pvc.is_some() && action.pvc.as_deref() == params.get("pvc");
+            let is_affected = action.namespace == namespace && (action.words[1] == words[1] || has_same_pvc);
+            !(words[0] == "rollback" && is_affected && action.task.transcript().needs_confirmation)
+        });
 
         let task = Task::start(work);
         console.actions.borrow_mut().push(Action {
@@ -240,6 +247,8 @@ fn action_row(action: &Action) -> Value {
         (Some(Err(error)), namespace) => {
             let state = if error.0.is::<OutOfSight>() {
                 "Unknown"
+            } else if transcript.has_result {
+                "Partial"
             } else {
                 "Failed"
             };

@@ -8,6 +8,7 @@ use holdfast_api::{Restore, SnapshotPolicy, SnapshotSchedule};
 use holdfast_cache::history::{LiveObjects, pvc_of_deleted};
 use holdfast_cache::keys::RepositoryKey;
 use holdfast_cache::unmanaged::Group;
+use holdfast_core::history::Grade;
 use holdfast_core::history::choice::{Doubt, losses};
 use holdfast_protocol::ids::SnapshotId;
 use jiff::{SignedDuration, Timestamp};
@@ -177,6 +178,7 @@ pub struct Readable {
     /// The snapshot ID.
     pub id: SnapshotId,
     pub started: Option<Timestamp>,
+    pub is_safety_backup: bool,
     /// Equal for the backups that a comparison offers: the PVC or, without one, the path.
     #[serde(skip)]
     pub series: String,
@@ -238,6 +240,7 @@ impl Data {
                 source: snapshots::argument(snapshot),
                 id: stored.kopia_snapshot_id.clone(),
                 started: snapshots::data_time(snapshot),
+                is_safety_backup: snapshots::is_safety_backup(snapshot),
                 series: snapshots::pvc(snapshot).or(snapshots::path(snapshot))?.to_owned(),
                 run: snapshots::run(snapshot)
                     .unwrap_or(stored.kopia_snapshot_id.as_str())
@@ -251,6 +254,7 @@ impl Data {
                 source: format!("deletedsnapshot/{}", entry.name_any()),
                 id: stored.id.clone(),
                 started: entry.data_time(),
+                is_safety_backup: Deletion::of_entry(entry).standing.grade == Grade::Safety,
                 series: pvc_of_deleted(entry)
                     .unwrap_or(&stored.identity.source_path)
                     .to_owned(),

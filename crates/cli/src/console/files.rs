@@ -188,7 +188,8 @@ async fn read_file(
     ))
 }
 
-/// Compares `backup` with the one that the field `other` names, or else with the previous or the next one.
+/// Compares `backup` with the one that the field `other` names, or else with the previous or the next one. A safety
+/// backup is the last resort.
 async fn compare(
     connection: &Connection,
     client: &mut Client,
@@ -210,7 +211,11 @@ async fn compare(
         known.partition_point(|version| version.started.is_some_and(|started| started > backup.started));
     let other = match params.get("other") {
         Some(name) => known.iter().find(|version| version.source == name),
-        None => known.get(newer_count).or(known.last()),
+        None => {
+            let (newer, older) = known.split_at(newer_count);
+            let by_preference = older.iter().chain(newer.iter().rev());
+            by_preference.min_by_key(|version| version.is_safety_backup)
+        }
     };
     let other = other.context("there is no other backup of the same PVC to compare with")?;
 

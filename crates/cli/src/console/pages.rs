@@ -580,7 +580,7 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
         |((namespace, policy), count)| json!({ "namespace": namespace, "policy": policy, "count": count }),
     );
 
-    let pvc = params.get("pvc");
+    let pvc = data.namespace.as_ref().and(params.get("pvc"));
     let mut shown = table::groups(&all, pvc.map_or(Rows::Grouped, |_| Rows::PerBackup));
     shown.retain(|group| pvc.is_none() || group[0].pvc.as_deref() == pvc);
     let rows = paged(&shown, params, |group| {
@@ -597,7 +597,8 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             "holds": holds.collect::<Vec<_>>(),
             "hold_count": held.len(),
             "groups": groups.collect::<Vec<_>>(),
-            "undeletable": all.iter().any(can_undelete),
+            "pvc": pvc,
+            "undeletable": shown.iter().flatten().any(|deletion| can_undelete(deletion)),
             "has_routine": all.iter().any(|deletion| deletion.is_routine() && !deletion.state.is_held()),
             "has_causes": all.iter().any(|deletion| deletion.state != State::Held),
             "group_count": policies.len(),

@@ -444,7 +444,8 @@ async fn only_a_backup_limit_links_to_the_quota_page() {
             recording(transcript.clone(), wait)
                 .await
                 .unwrap_err()
-                .is::<submit::TimedOut>()
+                .to_string()
+                .starts_with("timed out")
         );
         assert_eq!(transcript.borrow().needs_quota, expected, "{message}");
     }
@@ -548,6 +549,7 @@ async fn hostile_names_and_contents_are_escaped() {
         source: "snapshot/x".to_owned(),
         id: "id".into(),
         started: None,
+        is_safety_backup: false,
         series: String::new(),
         run: String::new(),
     }];

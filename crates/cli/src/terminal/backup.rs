@@ -1,6 +1,6 @@
 //! Takes backups and reports their progress, for the commands `backup` and `protect`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
@@ -23,8 +23,9 @@ use crate::client::kinds::Kind;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::terminal::output::{cell, note, print_stderr};
-use crate::terminal::submit::{self, Flags};
+use crate::terminal::submit::{self, Flags, OutOfSight};
 use crate::terminal::transcript;
 
 /// How long to wait for the operator to prune the Snapshots that a backup displaces.
@@ -40,10 +41,16 @@ const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 /// The optional fields of the new Snapshots.
 #[derive(Debug, Default)]
 pub struct BackupOptions<'a> {
-    /// Backs up only this PVC of the policy.
-    pub pvc: Option<&'a str>,
+    /// The only PVC to back up, by the name of its policy. Other policies back up all of theirs.
+    pub pvcs: BTreeMap<String, String>,
     pub pin: bool,
     pub description: Option<&'a str>,
+}
+
+impl BackupOptions<'_> {
+    pub fn pvc(&self, policy: &SnapshotPolicy) -> Option<&String> {
+        self.pvcs.get(&policy.name_any())
+    }
 }
 
 /// Creates a Snapshot for each policy, and waits for them and for those that the operator adds for further sources and
@@ -82,11 +89,17 @@ pub async fn back_up(
 
     let deadline = flags.deadline();
     let mut finished = Vec::new();
+    let mut errors = Vec::new();
     for snapshot in created {
-        finished.extend(wait_for_run(connection, snapshot, deadline).await?);
+        match wait_for_run(connection, snapshot, deadline).await {
+            Ok(run) => finished.extend(run),
+            Err(error) if policies.len() == 1 || error.is::<OutOfSight>() => return Err(error),
+            // One blocked policy must not hide the results of the others.
+            Err(error) => errors.push(format!("{error:#}")),
+        }
     }
 
-    let mut text = flags.report(&finished)?;
+    let mut text = flags.report_with(&finished, errors)?;
     let candidates = policies
         .iter()
         .flat_map(|policy| displaced(policy, &earlier, &finished, clock::now()));
@@ -285,7 +298,7 @@ fn displaced<'a>(
 
 /// Returns the candidates that the operator deletes. It may keep one, for example while retention is paused.
 async fn wait_for_pruning<'a>(connection: &Connection, candidates: Vec<&'a Snapshot>) -> Vec<&'a Snapshot> {
-    let started = Instant::now();
+    let wait = Wait::at_most(PRUNE_WAIT, None);
     let mut pruned = Vec::new();
     for snapshot in candidates {
         let api = scoped::<Snapshot>(connection, snapshot.metadata.namespace.as_deref());
@@ -295,10 +308,10 @@ async fn wait_for_pruning<'a>(connection: &Connection, candidates: Vec<&'a Snaps
                 pruned.push(snapshot);
                 break;
             };
-            if started.elapsed() >= PRUNE_WAIT {
+            if wait.is_over() {
                 break;
             }
-            objects::changed(&api, &kept, submit::POLL_INTERVAL).await;
+            wait.changed(&api, &kept).await;
         }
     }
     pruned
@@ -320,7 +333,7 @@ fn manifest(policy: &SnapshotPolicy, options: &BackupOptions<'_>, flags: &Flags)
                 name,
                 namespace: None,
             }),
-            pvc: options.pvc.map(|name| LocalRef {
+            pvc: options.pvc(policy).map(|name| LocalRef {
                 name: name.to_owned(),
             }),
             pin: options.pin,

@@ -10,7 +10,7 @@ use holdfast_core::history::choice::DoubtKind;
 use holdfast_core::restore::is_exact_time;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::backups::candidates::{
     Candidate, Candidates, EARLIER_DATA, NEWER_DATA, OLDER_BACKUP, Question, newer_label, summary,
@@ -23,6 +23,7 @@ use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure};
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::terminal::transcript::{self, tell};
 use crate::terminal::{prompt, scan};
 
@@ -53,20 +54,23 @@ pub async fn poll_scans(
     hint: &str,
     deadline: Option<Instant>,
 ) -> (Vec<RepositoryListing>, bool) {
+    let wait = Wait::until(deadline).every(SCAN_POLL_INTERVAL);
     let mut has_waited = false;
+    // The command's next request reports an error.
+    let mut lists = incomplete_lists(connection).await.unwrap_or_default();
     loop {
-        // An error ends only the wait, because the command's next request reports it.
-        let mut lists = incomplete_lists(connection).await.unwrap_or_default();
         lists.retain(&is_wanted);
-        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if is_late || !lists.iter().any(|list| list.listing.is_pending()) {
+        if wait.is_over() || !lists.iter().any(|list| list.listing.is_pending()) {
             return (lists, has_waited);
         }
 
         if !std::mem::replace(&mut has_waited, true) {
             tell!("Waiting for the repository to list the backups.{hint}");
         }
-        sleep(SCAN_POLL_INTERVAL).await;
+        match wait.next(async || incomplete_lists(connection).await).await {
+            Ok(current) => lists = current,
+            Err(_) => return (lists, has_waited),
+        }
     }
 }
 

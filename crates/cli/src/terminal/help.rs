@@ -24,7 +24,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
         "Deletion Commands",
         &["deletions", "undelete", "approve", "purge", "forecast"],
     ),
-    ("Other Commands", &["completion"]),
+    ("Other Commands", &["completion", "version"]),
 ];
 
 /// Replaces the list of commands in the help of `root`.

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 
+use crate::client::arguments;
 use crate::terminal::prompt;
 use crate::terminal::submit::Flags;
 use crate::workloads::namespaces::is_system;
@@ -24,7 +25,7 @@ pub struct NamespaceFlags {
     #[arg(long, requires = "all_namespaces", num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub system_namespaces: Option<bool>,
     /// Allow backup and restore Jobs to run as root in these namespaces, if they need it. By default, the command asks.
-    #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
+    #[arg(long, value_name = "NAMESPACE", value_delimiter = ',', value_parser = arguments::item)]
     pub allow_root: Vec<String>,
 }
 

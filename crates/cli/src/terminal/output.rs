@@ -6,6 +6,7 @@ use std::io::{ErrorKind, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use comfy_table::{Table, presets};
 use console::{AnsiCodeIterator, Term};
 use serde::Serialize;
@@ -14,10 +15,8 @@ use serde_json::{Value, json};
 use crate::client::text::{is_control, printable};
 use crate::terminal::{spinner, transcript, wrap};
 #[cfg(test)]
-use crate::testing::terminal::{stdout, terminal_width};
+use crate::testing::terminal::stdout;
 
-/// Maximum width of a table without `-o wide`, unless the terminal is wider.
-const WIDTH: usize = 100;
 /// The spaces between two columns, as in kubectl.
 const COLUMN_GAP: u16 = 3;
 
@@ -30,22 +29,52 @@ pub enum Output {
     Wide,
     Json,
     Yaml,
+    /// Only for the commands that print Kubernetes objects, which use [`Self::parser_with_name`].
+    #[value(skip)]
+    Name,
 }
 
 impl Output {
-    /// Whether the format is JSON or YAML.
-    pub fn is_structured(self) -> bool {
-        matches!(self, Self::Json | Self::Yaml)
+    pub fn parser_with_name() -> impl TypedValueParser<Value = Self> {
+        PossibleValuesParser::new(["table", "wide", "json", "yaml", "name"])
+            .map(|text| clap::ValueEnum::from_str(&text, false).unwrap_or(Self::Name))
     }
 
-    /// Formats `value` as YAML if that was requested, and otherwise as JSON.
+    /// Whether the format is for programs, so that standard output gets nothing else.
+    pub fn is_structured(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml | Self::Name)
+    }
+
+    /// Formats `value` as YAML or names if that was requested, and otherwise as JSON.
     pub fn serialize(self, value: &impl Serialize) -> Result<String> {
+        if self == Self::Name {
+            let value = serde_json::to_value(value)?;
+            let objects = value["items"]
+                .as_array()
+                .map_or(std::slice::from_ref(&value), Vec::as_slice);
+            return Ok(objects.iter().filter_map(name_of).collect());
+        }
         if self == Self::Yaml {
             return serde_saphyr::to_string(value).context("cannot format the output as YAML");
         }
         let text = serde_json::to_string_pretty(value).context("cannot format the output as JSON")?;
         Ok(format!("{text}\n"))
     }
+}
+
+/// The line of `kubectl get -o name`. It has the group, because other operators also have `snapshots` and `restores`.
+pub fn name_line(kind: &str, group: &str, name: &str) -> String {
+    let resource = format!("{}.{group}", kind.to_lowercase());
+    format!("{}/{name}\n", resource.trim_end_matches('.'))
+}
+
+fn name_of(object: &Value) -> Option<String> {
+    let (group, _) = object["apiVersion"].as_str()?.split_once('/').unwrap_or_default();
+    Some(name_line(
+        object["kind"].as_str()?,
+        group,
+        object["metadata"]["name"].as_str()?,
+    ))
 }
 
 /// Wraps objects in a Kubernetes List.
@@ -68,60 +97,66 @@ impl Column {
         }
     }
 
-    /// Hides the column unless `condition` holds. A hidden column stays hidden.
+    /// Hides the column unless `condition` holds. Scripts count columns, so it must not depend on the rows.
     pub fn shown_if(mut self, condition: bool) -> Self {
         self.is_shown &= condition;
         self
     }
 }
 
-/// Formats a table. Each row has a cell for every column, including the hidden ones.
-pub fn table<const N: usize>(columns: [Column; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-
-    let headings = columns.map(|column| column.heading.to_owned());
-    for row in std::iter::once(headings).chain(rows) {
-        let shown = row.iter().zip(columns).filter(|(_, column)| column.is_shown);
-        table.add_row(shown.map(|(cell, _)| printable(cell)).collect::<Vec<_>>());
-    }
-
-    for column in table.column_iter_mut() {
-        column.set_padding((0, COLUMN_GAP));
-    }
-    format!("{}\n", table.trim_fmt())
+/// The flags of a command that prints a table.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct Format {
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub output: Output,
+    /// Print only the rows of the main table.
+    #[arg(long)]
+    pub no_headers: bool,
 }
 
-/// Formats a [`table`]. Unless `wide` is set, hides the `optional` columns, in their order, until it [`fits`].
-pub fn fitted_table<const N: usize>(
-    mut columns: [Column; N],
-    optional: &[&str],
-    wide: bool,
-    rows: impl IntoIterator<Item = [String; N]>,
-) -> String {
-    let rows: Vec<_> = rows.into_iter().collect();
-    let mut text = table(columns, rows.clone());
-
-    for hidden in optional {
-        if wide || fits(&text) {
-            break;
+impl From<Output> for Format {
+    fn from(output: Output) -> Self {
+        Self {
+            output,
+            no_headers: false,
         }
-        columns = columns.map(|column| column.shown_if(column.heading != *hidden));
-        text = table(columns, rows.clone());
     }
-    text
 }
 
-/// Whether no line of a table exceeds both [`WIDTH`] and the terminal's width.
-pub fn fits(table: &str) -> bool {
-    let width = terminal_width().max(WIDTH);
-    table.lines().all(|line| line.chars().count() <= width)
+impl Format {
+    pub fn is_wide(self) -> bool {
+        self.output == Output::Wide
+    }
+
+    /// Formats a table. Each row has a cell for every column, including the hidden ones.
+    pub fn table<const N: usize>(
+        self,
+        columns: [Column; N],
+        rows: impl IntoIterator<Item = [String; N]>,
+    ) -> String {
+        let mut table = Table::new();
+        table.load_style(presets::NOTHING);
+
+        let headings = (!self.no_headers).then(|| columns.map(|column| column.heading.to_owned()));
+        for row in headings.into_iter().chain(rows) {
+            let shown = row.iter().zip(columns).filter(|(_, column)| column.is_shown);
+            table.add_row(shown.map(|(cell, _)| printable(cell)).collect::<Vec<_>>());
+        }
+
+        for column in table.column_iter_mut() {
+            column.set_padding((0, COLUMN_GAP));
+        }
+        table
+            .lines()
+            .map(|line| format!("{}\n", line.trim_end()))
+            .collect()
+    }
 }
 
-/// 0 unless standard output is a terminal.
-#[cfg(not(test))]
-fn terminal_width() -> usize {
-    Term::stdout().size_checked().map_or(0, |(_, width)| width.into())
+/// Formats a table with its headings.
+pub fn table<const N: usize>(columns: [Column; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
+    Format::from(Output::Table).table(columns, rows)
 }
 
 /// A table cell for a value that may be unknown.

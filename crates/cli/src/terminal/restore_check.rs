@@ -15,8 +15,9 @@ use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::terminal::progress::ProgressDisplay;
-use crate::terminal::submit::{self, PollErrors};
+use crate::terminal::submit;
 use crate::terminal::transcript;
 
 /// How long an error may block a check or a safety backup before a command gives up. The operator retries meanwhile.
@@ -41,6 +42,17 @@ pub fn may_have_written(restore: &Restore) -> bool {
             // The start is recorded before the first Job that writes is created.
             None => status.timing.is_some(),
         })
+}
+
+/// Deletes a Restore that has not succeeded and has written nothing, so that it neither starts later nor remains as an
+/// error. Call this after the wait for a Restore that the command has created. Returns whether it was deleted.
+pub async fn discard_if_refused(connection: &Connection, restore: &Restore) -> Result<bool> {
+    let has_failed = restore.outcome() == Some(Outcome::Failed);
+    let is_refused = (has_failed || needs_user(restore)) && !may_have_written(restore);
+    if is_refused {
+        objects::delete::<Restore>(connection, &restore.name_any()).await?;
+    }
+    Ok(is_refused)
 }
 
 /// Adds up the time for which errors have blocked a run.
@@ -164,7 +176,7 @@ async fn wait_for_all(
         })
         .collect();
     let mut display = ProgressDisplay::new("check".to_owned());
-    let mut errors = PollErrors::default();
+    let wait = Wait::until(deadline);
 
     loop {
         pending.retain_mut(PendingCheck::keep_waiting);
@@ -174,21 +186,17 @@ async fn wait_for_all(
 
         let message = runs::message(first);
         ensure!(
-            deadline.is_none_or(|at| Instant::now() < at),
+            !wait.is_over(),
             "timed out waiting for {}: {message}",
             runs::title(first)
         );
         display.show(message, None)?;
-        objects::changed(
-            &scoped::<Restore>(connection, namespace),
-            first,
-            submit::POLL_INTERVAL,
-        )
-        .await;
+        wait.changed(&scoped::<Restore>(connection, namespace), first)
+            .await;
 
-        let Some(all) = errors.tolerate(objects::list::<Restore>(connection, namespace, None).await)? else {
-            continue;
-        };
+        let all: Vec<Restore> = wait
+            .read(async || objects::list(connection, namespace, None).await)
+            .await?;
         for check in &mut pending {
             check.refresh(&all)?;
         }

@@ -14,10 +14,10 @@ use crate::client::budget::Budget;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::protection::restore_test::{self, RestoreTest};
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::style::ago;
-use crate::terminal::submit::{POLL_INTERVAL, PollErrors};
 
 /// Says when the test last passed, and how long that took.
 pub fn last_pass(test: &RestoreTest, now: Timestamp) -> String {
@@ -103,15 +103,11 @@ async fn wait(
     job: &Job,
     deadline: Option<Instant>,
 ) -> Result<TestResult> {
-    let mut errors = PollErrors::default();
+    let wait = Wait::until(deadline);
     let mut display = ProgressDisplay::new(test.to_owned());
 
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let Some(TestState { job_exists, status }) = errors.tolerate(poll(connection, test, job).await)?
-        else {
-            continue;
-        };
+        let TestState { job_exists, status } = wait.next(async || poll(connection, test, job).await).await?;
 
         if let Some(result) = status
             .last_run
@@ -126,7 +122,7 @@ async fn wait(
 
         let message = printable(status.message.as_deref().unwrap_or("Waiting for the operator."));
         ensure!(
-            deadline.is_none_or(|deadline| Instant::now() < deadline),
+            !wait.is_over(),
             "timed out waiting for restore test {test}: {message}"
         );
         display.show(message, None)?;

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 
 use crate::backups::deletions::Deletion;
-use crate::terminal::output::{Column, cell, fitted_table};
+use crate::terminal::output::{Column, cell, table};
 use crate::terminal::style::{Style, bytes};
 
 /// What a deletion takes from each PVC.
@@ -108,7 +108,7 @@ pub fn render(deleted: &[Deletion], snapshots: &[Snapshot], wide: bool, style: S
         Column::new("REMAINING TAKEN"),
     ];
 
-    let mut text = fitted_table(columns, &["SIZE", "REMAINING TAKEN"], wide, rows);
+    let mut text = table(columns, rows);
     if let Some(warning) = warning {
         text.push_str(&format!("{}\n", style.bad(&warning)));
     }

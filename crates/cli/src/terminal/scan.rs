@@ -17,7 +17,7 @@ use crate::client::connect::Connection;
 use crate::client::failure::is_forbidden;
 use crate::client::patch::MergePatch;
 use crate::client::text::printable;
-use crate::terminal::submit::POLL_INTERVAL;
+use crate::client::wait::Wait;
 use crate::terminal::transcript::{self, tell};
 
 /// Waits until the first scan and any imminent one have ended or cannot start. Warns if backups may still lack their
@@ -79,6 +79,7 @@ async fn wait_until(
     let connection = &connection.in_namespace(&repository.namespace().unwrap_or_default());
     let kind = repository.kind;
     let name = repository.name_any();
+    let wait = Wait::until(deadline);
     let mut has_waited = false;
 
     loop {
@@ -98,7 +99,7 @@ async fn wait_until(
         }
 
         ensure!(
-            deadline.is_none_or(|deadline| Instant::now() < deadline),
+            !wait.is_over(),
             "timed out waiting for the list of backups in {} {name}: run the command again",
             kind.name
         );
@@ -107,8 +108,9 @@ async fn wait_until(
             has_waited = true;
         }
 
-        tokio::time::sleep(POLL_INTERVAL).await;
-        repository = AnyObject::read(connection, kind, &name).await?;
+        repository = wait
+            .next(async || AnyObject::read(connection, kind, &name).await)
+            .await?;
     }
 }
 

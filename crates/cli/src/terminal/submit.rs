@@ -1,9 +1,8 @@
 //! The flags and report of the commands that create an object and wait for it.
 
 use std::fmt;
-use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use holdfast_api::conditions;
 use holdfast_core::command::Command;
 use jiff::SignedDuration;
@@ -15,18 +14,16 @@ use tokio::time::Instant;
 use crate::backups::runs::{Outcome, Run, create, message, needs_quota, title, validate};
 use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
+use crate::client::failure::{Code, failure};
 use crate::client::manifest::Manifest;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::terminal::output::{self, Output, print};
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::transcript;
 
-/// The longest time between two reads of an object that a command waits for.
-pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Consecutive failed polls after which waiting stops.
-const MAX_POLL_ERRORS: u32 = 30;
 /// The most characters of a default name before its random or time suffix.
 const MAX_NAME_PREFIX: usize = 40;
 
@@ -46,7 +43,7 @@ pub struct Flags {
     #[arg(long, value_name = "DURATION")]
     timeout: Option<SignedDuration>,
     /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    #[arg(short, long, value_parser = Output::parser_with_name(), default_value = "table")]
     pub output: Output,
 }
 
@@ -94,10 +91,14 @@ impl Flags {
         self.render(&manifests, lines)
     }
 
-    /// Prints the results. Fails if an object did not succeed.
+    /// Prints the results. Fails if an object did not succeed, with [`Code::Partial`] if another did.
     pub fn report<K: Run>(&self, objects: &[K]) -> Result<String> {
+        self.report_with(objects, Vec::new())
+    }
+
+    /// Like [`Self::report`]. The `errors` are about further objects.
+    pub fn report_with<K: Run>(&self, objects: &[K], mut errors: Vec<String>) -> Result<String> {
         let mut lines = String::new();
-        let mut errors = Vec::new();
         for object in objects {
             let title = title(object);
             let message = message(object);
@@ -122,11 +123,16 @@ impl Flags {
             }
         }
 
+        let is_partial = !lines.is_empty();
         let text = self.render(objects, lines)?;
         if errors.is_empty() {
             return Ok(text);
         }
         print(&text)?;
+        if is_partial {
+            transcript::update(|transcript| transcript.has_result = true);
+            return Err(failure(Code::Partial, errors.join("\n")));
+        }
         bail!("{}", errors.join("\n"))
     }
 
@@ -148,7 +154,7 @@ impl Flags {
                 .iter()
                 .map(|manifest| Ok(format!("---\n{}", self.output.serialize(manifest)?)))
                 .collect(),
-            Output::Json => self.output.serialize(&output::list(manifests)),
+            Output::Json | Output::Name => self.output.serialize(&output::list(manifests)),
             Output::Table | Output::Wide => Ok(manifests
                 .iter()
                 .map(|manifest| format!("{} created (dry run)\n", manifest.title()))
@@ -194,36 +200,6 @@ pub fn deadline(timeout: SignedDuration) -> Option<Instant> {
     Instant::now().checked_add(timeout.unsigned_abs())
 }
 
-/// Counts consecutive failed polls, so that a restart of the API server does not end a wait.
-#[derive(Debug, Default)]
-pub struct PollErrors(u32);
-
-impl PollErrors {
-    /// Returns the result of a poll, or `None` for an error until too many polls in a row have failed.
-    pub fn tolerate<T, E>(&mut self, polled: Result<T, E>) -> Result<Option<T>, E> {
-        self.0 = if polled.is_err() { self.0 + 1 } else { 0 };
-        match polled {
-            Err(_) if self.0 <= MAX_POLL_ERRORS => Ok(None),
-            polled => polled.map(Some),
-        }
-    }
-}
-
-/// The error that [`wait`] returns when `--timeout` expires. The timeout does not cancel the operation in the cluster.
-#[derive(Debug)]
-pub struct TimedOut {
-    title: String,
-    message: String,
-}
-
-impl fmt::Display for TimedOut {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "timed out waiting for {}: {}", self.title, self.message)
-    }
-}
-
-impl std::error::Error for TimedOut {}
-
 /// The error that [`wait`] returns when the object with this title is deleted, which cancels the operation.
 #[derive(Debug)]
 pub struct Deleted(String);
@@ -237,7 +213,7 @@ impl fmt::Display for Deleted {
 /// The error that [`wait`] returns if it cannot read the object, whose result is then unknown. The field names the object
 /// as it is shown to the user.
 #[derive(Debug)]
-pub struct OutOfSight(String);
+pub struct OutOfSight(pub String);
 
 impl fmt::Display for OutOfSight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -248,7 +224,7 @@ impl fmt::Display for OutOfSight {
 /// Waits until the run ends, successfully or not.
 ///
 /// # Errors
-/// Returns [`TimedOut`] if `deadline` passes. Returns another error if the object is deleted or the API server stays unreachable.
+/// If `deadline` passes, which cancels nothing, if the object is deleted, or if it cannot be read.
 pub async fn wait<K: Run>(connection: &Connection, object: K, deadline: Option<Instant>) -> Result<K> {
     wait_unless(connection, object, deadline, |_| false).await
 }
@@ -261,10 +237,11 @@ pub async fn wait_unless<K: Run>(
     mut gives_up: impl FnMut(&K) -> bool,
 ) -> Result<K> {
     let title = title(&object);
-    let namespace = object.namespace();
-    let api = scoped::<K>(connection, namespace.as_deref());
+    let name = object.name_any();
+    let connection = connection.in_namespace(&object.namespace().unwrap_or_default());
+    let api = scoped::<K>(&connection, Some(&connection.namespace));
     let mut display = ProgressDisplay::new(title.clone());
-    let mut errors = PollErrors::default();
+    let wait = Wait::until(deadline);
 
     loop {
         transcript::update(|transcript| transcript.needs_quota = needs_quota(&object));
@@ -273,19 +250,15 @@ pub async fn wait_unless<K: Run>(
         }
 
         let message = message(&object);
-        if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            bail!(TimedOut { title, message });
-        }
+        ensure!(!wait.is_over(), "timed out waiting for {title}: {message}");
         display.show(message, object.progress())?;
 
-        objects::changed(&api, &object, POLL_INTERVAL).await;
-        let polled = errors
-            .tolerate(api.get_opt(&object.name_any()).await)
-            .map_err(|error| objects::failed("get", &K::plural(&()), namespace.as_deref(), error))
-            .with_context(|| OutOfSight(title.clone()))?;
-        if let Some(found) = polled {
-            let same = found.filter(|found| found.uid() == object.uid());
-            object = same.with_context(|| Deleted(title.clone()))?;
-        }
+        wait.changed(&api, &object).await;
+        let found = wait
+            .read(async || objects::find::<K>(&connection, &name).await)
+            .await;
+        let found = found.with_context(|| OutOfSight(title.clone()))?;
+        let same = found.filter(|found| found.uid() == object.uid());
+        object = same.with_context(|| Deleted(title.clone()))?;
     }
 }

@@ -26,6 +26,8 @@ pub struct Transcript {
     pub progress: Option<Progress>,
     /// The rate and the remaining time, as a suffix for `progress`.
     pub estimate: String,
+    /// Whether the command has achieved something, so that an error means a partial result.
+    pub has_result: bool,
     /// The Snapshot that undoes a rollback.
     pub undo_snapshot: Option<String>,
     /// Whether a rollback has passed its checks, and ended only because it needs a confirmation.

@@ -38,6 +38,7 @@ async fn backup_that_the_copy_lacks_is_found_at_once_and_returns_with_the_origin
     let verified = env.run("verify wiki").await;
 
     verified.assert_has(&format!("lacks 1 backup, such as snapshot/{lacking}"));
+    assert!(!verified.text.contains("passed"), "{verified}");
     assert_eq!(verified.code, 1);
     let status = env.run("status").await;
     assert!(

@@ -4,7 +4,6 @@ use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass::{self, BackendUnreachable, OperationFailed};
 use serde_json::json;
 
-use super::terminal::WIDTH;
 use super::{Fault, Op, TestEnv};
 
 /// Makes the Jobs of `op` fail as a mover does that is not central.
@@ -146,22 +145,6 @@ async fn logs_explains_the_other_ends_of_a_job() {
         .await
         .assert_has("deleted before a retry")
         .assert_has(RECORDED_FAILURE);
-}
-
-#[tokio::test(start_paused = true)]
-async fn snapshots_keeps_its_columns_after_a_rollback_in_a_wide_terminal() {
-    let env = TestEnv::new().await;
-    env.init("").await;
-    env.add_application("shop", "storefront", &["static-data"]).await;
-    env.ok("protect deployment/storefront").await;
-    env.ok("rollback storefront --yes").await;
-    assert!(env.names("snapshots").iter().any(|name| name.len() == 46));
-
-    WIDTH.set(120);
-    let table = env.ok("snapshots").await.stdout;
-    let headings: Vec<_> = table.split_whitespace().take(5).collect();
-    assert_eq!(headings, ["NAME", "POLICY", "PVC", "STATUS", "STARTED"]);
-    assert!(table.lines().all(|line| line.len() <= 120), "{table}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -129,6 +129,33 @@ async fn populator_waits_after_a_reverted_rename_until_a_user_chooses_either_bac
 }
 
 #[tokio::test(start_paused = true)]
+async fn approval_during_a_repeated_lookup_takes_effect() {
+    let env = reverted_rename().await;
+    repopulate(&env, "wiki").await;
+    env.set_fault(Op::Lookup, Fault::Stall);
+    env.advance("10m").await;
+    assert!(env.get(POPULATOR)["status"]["approvalToken"].is_null());
+
+    tokio::join!(approve(&env), async {
+        tokio::time::sleep(std::time::Duration::from_secs(20)).await;
+        env.clear_faults();
+    });
+    assert_eq!(files(&env, "data"), "v1");
+    env.ok("approve restore/fill --yes")
+        .await
+        .assert_has("nothing to approve");
+}
+
+#[tokio::test(start_paused = true)]
+async fn approval_fails_if_the_restore_may_still_ask_for_one() {
+    let env = protected().await;
+    let spec = json!({ "source": { "fromPolicy": { "name": "wiki" } }, "target": { "populator": {} } });
+    env.put(POPULATOR, json!({ "spec": spec }));
+    let output = env.run("approve restore/fill --yes").await;
+    assert_eq!(output.assert_has("nothing was approved").code, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn choosing_the_newer_backup_prunes_nothing_and_covers_no_later_pvc() {
     let env = protected().await;
     copy_policy(&env, "wiki", "archive").await;

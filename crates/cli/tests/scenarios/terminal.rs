@@ -1,6 +1,6 @@
 //! The terminal of a command under test: records its output and answers its questions.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::LazyLock;
@@ -19,15 +19,6 @@ macro_rules! eprintln {
 
 tokio::task_local! {
     static CURRENT: RefCell<Output>;
-}
-
-thread_local! {
-    /// The columns of the terminal of the test that runs on this thread.
-    pub static WIDTH: Cell<usize> = const { Cell::new(0) };
-}
-
-pub fn terminal_width() -> usize {
-    WIDTH.get()
 }
 
 /// What a user saw of a command. It is displayed as a shell session, for `insta` snapshots.

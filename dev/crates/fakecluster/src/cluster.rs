@@ -242,6 +242,7 @@ impl Cluster {
     /// Ends all faults. Stalled Jobs continue.
     pub fn clear_faults(&self) {
         self.jobs().faults.clear();
+        self.restrictions.lock().unwrap().failing = None;
         self.server.notify();
     }
 

@@ -22,6 +22,7 @@ use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::SelectedBackup;
 use crate::client::clock;
 use crate::client::connect::{Connection, RequestInfo, scoped};
+use crate::client::wait::Wait;
 use crate::client::{MANAGER, objects, tls};
 use crate::workloads::pods;
 
@@ -206,8 +207,10 @@ impl<'a> Sessions<'a> {
     /// Waits for the session's pod, and connects to it. Returns `None` if the session is deleted first.
     async fn wait(&self, session: &Restore) -> Result<Option<Client>> {
         let name = session.name_any();
+        let wait = Wait::until(None).every(POLL_INTERVAL);
+        let read = async || objects::find::<Restore>(self.connection, &name).await;
+        let mut found = read().await?;
         loop {
-            let found = objects::find::<Restore>(self.connection, &name).await?;
             let Some(restore) = found.filter(|found| found.uid() == session.uid()) else {
                 return Ok(None);
             };
@@ -234,7 +237,7 @@ impl<'a> Sessions<'a> {
             if let Some(client) = dialed? {
                 return Ok(Some(client));
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            found = wait.next(&read).await?;
         }
     }
 

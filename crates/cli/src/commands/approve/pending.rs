@@ -1,12 +1,15 @@
 //! `kubectl holdfast approve KIND/NAME` for the approvals that a single condition describes.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_api::approval::Pending;
-use holdfast_api::{RepositoryReplication, SnapshotPolicy};
+use holdfast_api::{RepositoryReplication, Restore, SnapshotPolicy};
+use holdfast_core::reasons::Reason;
+use jiff::SignedDuration;
 use kube::ResourceExt as _;
 use serde_json::json;
 
 use super::{Args, has_held_deletions};
+use crate::backups::runs::{self, Run as _};
 use crate::client::any_object::AnyObject;
 use crate::client::clock;
 use crate::client::connect::Connection;
@@ -14,7 +17,10 @@ use crate::client::kinds::Kind;
 use crate::client::patch::MergePatch;
 use crate::diagnosis::health::wait_for_policy_status;
 use crate::terminal::output::note;
-use crate::terminal::prompt;
+use crate::terminal::{prompt, submit};
+
+/// How long the command waits for the lookup of a Restore.
+const MAX_LOOKUP: SignedDuration = SignedDuration::from_mins(15);
 
 /// Asks for confirmation and grants the approval that the object waits for.
 ///
@@ -31,6 +37,10 @@ pub async fn run(
     if object.get::<SnapshotPolicy>().is_some() {
         wait_for_policy_status(connection, name).await?;
         object = AnyObject::read(connection, kind, name).await?;
+    }
+
+    if let Some(restore) = object.get::<Restore>() {
+        object = wait_for_question(connection, restore.clone()).await?.try_into()?;
     }
 
     let title = object.object_name().to_string();
@@ -70,4 +80,26 @@ pub async fn run(
         format!("{title} has nothing to approve.\n")
     };
     Ok(Some(text))
+}
+
+/// Waits until the Restore asks for an approval, or is known to need none. It asks nothing during a lookup, which a
+/// waiting Restore repeats.
+async fn wait_for_question(connection: &Connection, restore: Restore) -> Result<Restore> {
+    let has_decided = |restore: &Restore| {
+        let mut status = restore.status.iter();
+        restore.outcome().is_some() || status.any(|it| it.approval_token.is_some() || it.resolved.is_some())
+    };
+    let gives_up = |restore: &Restore| {
+        let lacks_pvc = runs::has_reason(restore, &[Reason::WaitingForConsumer]);
+        has_decided(restore) || lacks_pvc || runs::obstacle(restore.conditions()).is_some()
+    };
+
+    let restore = submit::wait_unless(connection, restore, submit::deadline(MAX_LOOKUP), gives_up).await?;
+    ensure!(
+        has_decided(&restore),
+        "{} has not looked for its backup yet, so nothing was approved: {}",
+        runs::title(&restore),
+        runs::message(&restore)
+    );
+    Ok(restore)
 }

@@ -28,7 +28,7 @@ use crate::client::connect::Connection;
 use crate::client::failure::{Code, failure, is_forbidden};
 use crate::client::text::{escape, printable, some_of, typable};
 use crate::terminal::choose::{self, Access, Request, Scans};
-use crate::terminal::output::{Output, note, print};
+use crate::terminal::output::{Format, note, print};
 use crate::terminal::style::bytes;
 use crate::terminal::{spinner, submit, transcript};
 use render::Version;
@@ -68,9 +68,8 @@ pub struct LsArgs {
     /// List subdirectories too.
     #[arg(short = 'R', long)]
     recursive: bool,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, clap::Args)]
@@ -101,10 +100,10 @@ pub struct FindArgs {
     common: Common,
     /// A name to look for in every directory, or a path from the volume's root. Both can have wildcards, such as '*.jpg'.
     /// If no whole name matches, the command fails, and lists the names that contain the text in either case.
+    /// The table has one row for each version, and the other formats have one for each backup.
     path: String,
-    /// Output format. The table has one row for each version; the others have one for each backup.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, clap::Args)]
@@ -118,9 +117,8 @@ pub struct DiffArgs {
     /// Compare only this file or directory.
     #[arg(long, default_value = "/")]
     path: String,
-    /// Output format.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
+    #[command(flatten)]
+    format: Format,
 }
 
 /// A connection to the session of the selected source.
@@ -323,7 +321,7 @@ pub async fn ls(connection: &Connection, args: &LsArgs) -> Result<String> {
     let files = opened.client.list(&backup, &args.path, depth).await;
     render::files(
         &explain_missing_path(connection, &args.common.backup, &args.path, files).await?,
-        args.output,
+        args.format,
     )
 }
 
@@ -593,7 +591,7 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
         (found, problems) = search_pvcs(connection, args, true).await?;
     }
 
-    let text = render::versions(&found, &names(connection).await?, args.output)?;
+    let text = render::versions(&found, &names(connection).await?, args.format)?;
     if !problems.is_empty() {
         print(&text)?;
         return Err(failure(Code::Partial, printable(&problems.join("; "))));
@@ -794,5 +792,5 @@ pub async fn diff(connection: &Connection, args: &DiffArgs) -> Result<String> {
         to.started,
         changes.len()
     );
-    render::changes(&changes, args.output)
+    render::changes(&changes, args.format)
 }

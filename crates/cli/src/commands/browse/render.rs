@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::backups::selection::Names;
 use crate::client::text::{escape, typable};
-use crate::terminal::output::{Column, Output, cell, fitted_table, table};
+use crate::terminal::output::{Column, Format, cell};
 use crate::terminal::style::bytes;
 
 /// Formats one property of a file.
@@ -102,12 +102,12 @@ pub fn no_backup(description: &str, all: &[Backup], binned: &[String], namespace
 }
 
 /// The output of `ls`.
-pub fn files(files: &[File], output: Output) -> Result<String> {
-    if output.is_structured() {
-        return output.serialize(&files);
+pub fn files(files: &[File], format: Format) -> Result<String> {
+    if format.output.is_structured() {
+        return format.output.serialize(&files);
     }
 
-    let wide = output == Output::Wide;
+    let wide = format.is_wide();
     let columns = [
         Column::new("TYPE").shown_if(wide),
         Column::new("MODE").shown_if(wide),
@@ -130,7 +130,7 @@ pub fn files(files: &[File], output: Output) -> Result<String> {
             },
         ]
     });
-    Ok(table(columns, rows))
+    Ok(format.table(columns, rows))
 }
 
 /// A file in a backup.
@@ -148,21 +148,22 @@ impl Version {
 }
 
 /// The output of `find`. The table shows only the newest of consecutive backups with the same version.
-pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<String> {
-    if output.is_structured() {
+pub fn versions(found: &[Version], names: &Names, format: Format) -> Result<String> {
+    if format.output.is_structured() {
         let all: Vec<Value> = found
             .iter()
             .map(|Version { pvc, backup, file }| {
                 json!({ "pvc": pvc, "name": names.get(&backup.id), "id": backup.id, "started": backup.started, "file": file })
             })
             .collect();
-        return output.serialize(&all);
+        return format.output.serialize(&all);
     }
 
-    let wide = output == Output::Wide;
-    let has_new_mode = |pair: &[Version]| {
-        pair[0].has_same_path(&pair[1]) && permissions(&pair[0].file) != permissions(&pair[1].file)
-    };
+    let wide = format.is_wide();
+    // Versions that differ only in their permissions need them to be told apart.
+    let has_new_mode = found
+        .array_windows()
+        .any(|[a, b]| a.has_same_path(b) && permissions(&a.file) != permissions(&b.file));
     let columns = [
         Column::new("BACKUP"),
         Column::new("PVC").shown_if(found.iter().any(|version| version.pvc.is_some())),
@@ -170,7 +171,7 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
         Column::new("BACKUPS").shown_if(!wide),
         Column::new("TYPE").shown_if(wide),
         Column::new("SIZE"),
-        Column::new("MODE").shown_if(wide || found.windows(2).any(has_new_mode)),
+        Column::new("MODE").shown_if(wide),
         Column::new("MODIFIED").shown_if(wide),
         Column::new("FINGERPRINT").shown_if(wide),
         Column::new("PATH"),
@@ -187,14 +188,18 @@ pub fn versions(found: &[Version], names: &Names, output: Output) -> Result<Stri
             format!("{:.0}", backup.started),
             run.len().to_string(),
             kind(file).to_owned(),
-            contents(file),
+            if has_new_mode && !wide {
+                format!("{} ({})", contents(file), permissions(file))
+            } else {
+                contents(file)
+            },
             permissions(file),
             modified(file),
             file.fingerprint.clone(),
             path(file),
         ])
     });
-    Ok(fitted_table(columns, &["BACKUPS", "SIZE"], wide, rows))
+    Ok(format.table(columns, rows))
 }
 
 /// The type of a change, the property before and after it, and the path.
@@ -222,16 +227,16 @@ pub fn change_row(change: &Change) -> [String; 4] {
 }
 
 /// The output of `diff`.
-pub fn changes(changes: &[Change], output: Output) -> Result<String> {
-    if output.is_structured() {
-        return output.serialize(&changes);
+pub fn changes(changes: &[Change], format: Format) -> Result<String> {
+    if format.output.is_structured() {
+        return format.output.serialize(&changes);
     }
     if changes.is_empty() {
         return Ok(String::new());
     }
 
     let rows = changes.iter().map(change_row);
-    Ok(table(
+    Ok(format.table(
         [
             Column::new("CHANGE"),
             Column::new("BEFORE"),

@@ -244,7 +244,7 @@ fn versions_and_missing_paths_name_the_newest_backup() {
         backup: backup(n),
         file: file("f", Kind::File, text),
     });
-    let text = render::versions(&found, &names, Output::Table).unwrap();
+    let text = render::versions(&found, &names, Output::Table.into()).unwrap();
     let rows: Vec<_> = text
         .lines()
         .map(|line| line.split_whitespace().take(3).collect::<Vec<_>>().join(" "))
@@ -299,7 +299,7 @@ fn missing_backup_names_the_oldest_one_or_the_recycle_bin() {
 
 #[test]
 fn listing_shows_link_targets_and_diff_shows_what_changed() {
-    let text = render::files(&[file("l", Kind::Symlink, "a/b")], Output::Table).unwrap();
+    let text = render::files(&[file("l", Kind::Symlink, "a/b")], Output::Table.into()).unwrap();
     assert!(text.contains("l -> a/b"), "{text}");
     let before = file("f", Kind::File, "same");
     let changed = [
@@ -313,7 +313,7 @@ fn listing_shows_link_targets_and_diff_shows_what_changed() {
         before: Some(before.clone()),
         after: Some(after),
     });
-    let text = render::changes(&changes, Output::Table).unwrap();
+    let text = render::changes(&changes, Output::Table.into()).unwrap();
     let words = text.split_whitespace().skip(4).collect::<Vec<_>>().join(" ");
     assert_eq!(words, "permissions 4777 0:0 0644 0:0 f type file directory f/");
 }
@@ -325,8 +325,8 @@ fn file_names_cannot_control_the_terminal() {
         before: Some(evil.clone()),
         after: None,
     };
-    let text =
-        render::changes(&[removed], Output::Table).unwrap() + &render::files(&[evil], Output::Wide).unwrap();
+    let text = render::changes(&[removed], Output::Table.into()).unwrap()
+        + &render::files(&[evil], Output::Wide.into()).unwrap();
     assert!(text.contains("removed") && !text.contains('\x1b'), "{text:?}");
 }
 

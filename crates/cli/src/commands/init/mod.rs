@@ -38,6 +38,7 @@ use crate::client::manifest::Manifest;
 use crate::client::objects;
 use crate::client::patch::{MergePatch, RequestMode};
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::protection::mover_resources;
 use crate::recovery;
 use crate::terminal::submit::{DryRun, Flags};
@@ -49,7 +50,7 @@ const MAX_CONCURRENT_JOBS: u32 = 8;
 
 const DEFAULT_NAME: &str = "backups";
 /// Seconds after which the operator, which polls Secrets, has noticed a change.
-const SECRET_NOTICE_SECONDS: u32 = 30;
+const SECRET_NOTICE_WAIT: Duration = Duration::from_secs(30);
 
 const CLEAR_TEXT_WARNING: &str = "The Secrets are in clear text: encrypt them before you commit them. Keep a copy of the \
     password outside the cluster, because the backups cannot be read without it.";
@@ -648,7 +649,8 @@ async fn retry(
     objects::patch::<Secret>(connection, password, &touch, RequestMode::Persist).await?;
 
     spinner::describe("Waiting for the operator to connect again.");
-    for _ in 0..SECRET_NOTICE_SECONDS {
+    let wait = Wait::at_most(SECRET_NOTICE_WAIT, None);
+    while !wait.is_over() {
         let is_observed = conditions::get(current.conditions(), conditions::READY)
             .is_none_or(|ready| ready.observed_generation == current.metadata.generation);
         let is_new =
@@ -656,8 +658,7 @@ async fn retry(
         if !flags.wait || (is_observed && is_new) {
             break;
         }
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        current = target.get(connection, &name).await?;
+        current = wait.next(async || target.get(connection, &name).await).await?;
     }
     Ok(current)
 }

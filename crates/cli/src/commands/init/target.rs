@@ -3,8 +3,6 @@
 //! A ClusterRepository has all fields of a Repository, so the rest of `init` handles both as a [`Repository`]. One that
 //! stands for a ClusterRepository has no namespace.
 
-use std::time::Duration;
-
 use anyhow::{Context as _, Result, ensure};
 use holdfast_api::repository::ClusterRepositorySpec;
 use holdfast_api::shared::RepositoryKind;
@@ -22,9 +20,10 @@ use crate::client::connect::{self, Connection};
 use crate::client::manifest::Manifest;
 use crate::client::objects;
 use crate::client::patch::{MergePatch, RequestMode};
+use crate::client::wait::Wait;
 use crate::terminal::progress::ProgressDisplay;
 use crate::terminal::scan;
-use crate::terminal::submit::{self, PollErrors};
+use crate::terminal::submit;
 
 /// The kind of the object.
 pub enum Target {
@@ -207,19 +206,17 @@ impl Target {
 
         let name = repository.name_any();
         let mut display = ProgressDisplay::new(format!("clusterrepository/{name}"));
-        let mut errors = PollErrors::default();
+        let wait = Wait::until(deadline);
         while repository.outcome().is_none() && !gives_up(&repository) {
             let message = runs::message(&repository);
             ensure!(
-                deadline.is_none_or(|deadline| Instant::now() < deadline),
+                !wait.is_over(),
                 "timed out waiting for clusterrepository/{name}: {message}"
             );
 
             display.show(message, None)?;
-            objects::changed(&api(connection), &repository, Duration::from_secs(1)).await;
-            repository = errors
-                .tolerate(self.get(connection, &name).await)?
-                .unwrap_or(repository);
+            wait.changed(&api(connection), &repository).await;
+            repository = wait.read(async || self.get(connection, &name).await).await?;
         }
         Ok(repository)
     }

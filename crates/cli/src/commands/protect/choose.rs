@@ -91,6 +91,7 @@ pub fn retention(keep: &[String], schedule: &str, latest: Option<u32>) -> Result
             format!("--keep {rule} is not PERIOD=COUNT with latest, hourly, daily, weekly, monthly or annual")
         };
         let (period, count) = rule.split_once('=').with_context(invalid)?;
+        let (period, count) = (period.trim(), count.trim());
         let count: u32 = count.parse().ok().with_context(invalid)?;
         let field = count_of(&mut retention, period).with_context(invalid)?;
         ensure!(field.replace(count).is_none(), "--keep lists {period} twice");

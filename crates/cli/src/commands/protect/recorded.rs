@@ -21,6 +21,7 @@ use crate::client::connect::Connection;
 use crate::client::manifest::Manifest;
 use crate::client::patch::RequestMode;
 use crate::client::text::printable;
+use crate::client::wait::Wait;
 use crate::diagnosis::index::Index;
 use crate::diagnosis::{health, stopped};
 use crate::protection::{persistent_cache, schedule};
@@ -29,8 +30,8 @@ use crate::recovery::{review, write};
 use crate::terminal::output::print;
 use crate::terminal::prompt;
 
-/// How often to check whether a scan has listed the backups, which usually takes a minute.
-const LISTING_POLLS: u32 = 40;
+/// How long to wait until a scan has listed the backups, which usually takes a minute.
+const LISTING_WAIT: Duration = Duration::from_mins(2);
 const LISTING_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Updates `state` until a pending scan has ended, for at most two minutes. The settings of a policy that was just deleted
@@ -55,9 +56,9 @@ pub async fn wait_for_records(
     }
 
     args.flags.say("Waiting for the list of earlier backups.")?;
-    for _ in 0..LISTING_POLLS {
-        tokio::time::sleep(LISTING_POLL_INTERVAL).await;
-        *state = NamespaceState::read(connection).await?;
+    let wait = Wait::at_most(LISTING_WAIT, None).every(LISTING_POLL_INTERVAL);
+    while !wait.is_over() {
+        *state = wait.next(async || NamespaceState::read(connection).await).await?;
         if !state.inventory.is_being_listed() {
             return Ok(());
         }

@@ -91,7 +91,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 
     match args.output {
-        Output::Json | Output::Yaml => args.output.serialize(&report),
+        Output::Json | Output::Yaml | Output::Name => args.output.serialize(&report),
         Output::Table | Output::Wide => Ok(table(&report, style)),
     }
 }

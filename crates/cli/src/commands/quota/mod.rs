@@ -39,6 +39,9 @@ pub struct Args {
     /// Output format. `wide` adds the breakdown of the usage and the largest quota records.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
+    /// Print only the rows of the main table.
+    #[arg(long)]
+    no_headers: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -86,10 +89,13 @@ async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Resul
     }
 
     match args.output {
+        Output::Table | Output::Wide if args.no_headers => {
+            Ok(render::overview(&report.namespaces, args.output, false))
+        }
         Output::Table | Output::Wide => {
             Ok(render::text(&report, namespace, args.output, clock::now(), style))
         }
-        Output::Json | Output::Yaml => args.output.serialize(&report),
+        Output::Json | Output::Yaml | Output::Name => args.output.serialize(&report),
     }
 }
 

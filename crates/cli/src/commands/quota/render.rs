@@ -21,7 +21,7 @@ pub fn text(report: &Report, only: Option<&str>, output: Output, now: Timestamp,
             "No namespace has a backup limit or counted backups. Backups of PVCs count only under a limit.\n",
         );
     } else {
-        text.push_str(&overview(&report.namespaces, output));
+        text.push_str(&overview(&report.namespaces, output, true));
         text.push_str(match report.enforced {
             Some(true) => "\nLimits are enforced.\n",
             Some(false) => "\nLimits are not enforced, because the Helm value quota.enforcement is false.\n",
@@ -72,7 +72,7 @@ fn align_amounts(table: &mut Table) {
     }
 }
 
-fn overview(namespaces: &[Namespace], output: Output) -> String {
+pub fn overview(namespaces: &[Namespace], output: Output, has_headers: bool) -> String {
     let wide = output == Output::Wide;
     let header = [
         "NAMESPACE",
@@ -86,7 +86,9 @@ fn overview(namespaces: &[Namespace], output: Output) -> String {
         "UNACCOUNTED",
     ];
     let columns = if wide { header.len() } else { DEFAULT_COLUMNS };
-    let mut table = new_table(&header[..columns]);
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.add_row_if(|_, _| has_headers, &header[..columns]);
 
     for namespace in namespaces {
         let gone = if namespace.exists == Some(false) {
@@ -117,7 +119,10 @@ fn overview(namespaces: &[Namespace], output: Output) -> String {
     }
 
     align_amounts(&mut table);
-    format!("{}\n", if wide { table.trim_fmt() } else { fitted(table) })
+    table
+        .lines()
+        .map(|line| format!("{}\n", line.trim_end()))
+        .collect()
 }
 
 /// The limits and the usage of one namespace. `report` also has the ancestors whose limits the namespace shares.

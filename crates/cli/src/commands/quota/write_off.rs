@@ -192,7 +192,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         return Err(write_error(&output));
     }
     match args.output {
-        Output::Json | Output::Yaml => args.output.serialize(&output),
+        Output::Json | Output::Yaml | Output::Name => args.output.serialize(&output),
         Output::Table | Output::Wide => Ok(summary(&output, style)),
     }
 }

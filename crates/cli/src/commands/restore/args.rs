@@ -4,6 +4,7 @@ use holdfast_core::command::Command;
 
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::selection::Selection;
+use crate::client::arguments;
 use crate::recovery::protection::Setting;
 use crate::recovery::storage::StorageFlags;
 use crate::terminal::namespaces::NamespaceFlags;
@@ -46,6 +47,7 @@ pub struct Args {
         long,
         value_name = "[NAMESPACE/]PVC",
         value_delimiter = ',',
+        value_parser = arguments::item,
         requires = "all",
         conflicts_with = "source"
     )]

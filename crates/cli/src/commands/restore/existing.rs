@@ -7,12 +7,13 @@ use holdfast_api::Restore;
 use holdfast_api::restore::{PvcRef, RestoreOptions};
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::workload::{is_block, volumes_of};
+use holdfast_core::reasons::Reason;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt as _;
 
 use super::args::Args;
 use crate::backups::selection::SelectedBackup;
-use crate::backups::{catalog, snapshots};
+use crate::backups::{catalog, runs, snapshots};
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::text::{printable, typable};
@@ -151,7 +152,7 @@ impl ExistingPvc<'_> {
 
         for check in checks {
             if let Some(refusal) = restore_check::refusal(&check, &self.pvc.name_any()) {
-                bail!("{refusal}\nNothing was changed.");
+                bail!("{refusal}\nNothing was changed.{}", self.advice(&check));
             }
             for sentence in restore_check::differences(&check, self.source) {
                 tell!("  {sentence}");
@@ -218,8 +219,24 @@ impl ExistingPvc<'_> {
         }
     }
 
+    /// What else the user can do if the PVC's files keep the `refused` Restore from writing, with a leading space.
+    pub fn advice(&self, refused: &Restore) -> String {
+        let is_unusable = runs::has_reason(refused, &[Reason::TargetNotUsable]);
+        match WriteMode::of(self.args) {
+            _ if !is_unusable => String::new(),
+            // The Restore already does what a rollback would.
+            Some(WriteMode::DeleteExtra) if self.args.path.is_empty() => String::new(),
+            Some(_) => format!(" {}", self.alternatives()),
+            None => format!(
+                " A whole backup is merged into existing files only with --overwrite or --skip-existing, because that \
+                 can corrupt a database. {}",
+                self.alternatives()
+            ),
+        }
+    }
+
     /// The ways to get a whole backup back although the PVC has data.
-    pub fn alternatives(&self) -> String {
+    fn alternatives(&self) -> String {
         let replace = if self.is_original {
             let command = RollbackRun::new(&self.args.user)
                 .with_backup(&self.source.selection)

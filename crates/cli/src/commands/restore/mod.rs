@@ -11,7 +11,6 @@ use holdfast_api::restore::{self, NewPvc, ResolvedRestore};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{Repository, Restore, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
-use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -20,15 +19,15 @@ use kube::{Api, ResourceExt as _};
 pub use self::args::Args;
 use self::existing::{ExistingPvc, WriteMode};
 use crate::backups::proposal::Pvcs;
-use crate::backups::runs::{self, Run as _};
+use crate::backups::runs;
 use crate::backups::selection::{SelectedBackup, parse_at};
 use crate::backups::snapshots;
 use crate::client::connect::{Connection, RequestInfo};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
 use crate::terminal::choose::{self, Access, Request, Scans};
-use crate::terminal::submit::{self, Deleted};
-use crate::terminal::{interrupt, restore_check};
+use crate::terminal::submit::{self, Deleted, OutOfSight};
+use crate::terminal::{interrupt, restore_check, transcript};
 use crate::workloads::volumes::{ensure_not_terminating, warn_if_released};
 
 /// Resolves the backup and the target, asks before writing to an existing PVC, creates the Restore and waits for it.
@@ -215,41 +214,28 @@ async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<
     waited.map_err(|error| {
         if error.is::<Deleted>() {
             error
+        } else if error.is::<OutOfSight>() {
+            transcript::warn(&continues);
+            error
         } else {
             anyhow!("{error:#}\n{continues}")
         }
     })
 }
 
-/// Deletes a Restore that the operator refused, so that it neither starts later nor remains as an error.
+/// Deletes a Restore that the operator refused, and returns the cause as an error.
 async fn fail_if_refused(
     connection: &Connection,
     restore: &Restore,
     target: &str,
     existing: Option<&ExistingPvc<'_>>,
 ) -> Result<()> {
-    let is_unchanged = !restore_check::may_have_written(restore);
-    let is_unusable = runs::has_reason(restore, &[Reason::TargetNotUsable]);
-    let has_no_backup = restore.outcome().is_some() && runs::has_reason(restore, &[Reason::SnapshotNotFound]);
-    let is_shared = runs::has_reason(restore, &[Reason::VolumeShared]);
-    let is_refused =
-        is_unchanged && (is_unusable || is_shared || has_no_backup || restore_check::needs_user(restore));
-    if !is_refused {
+    if !restore_check::discard_if_refused(connection, restore).await? {
         return Ok(());
     }
-    let Some(refusal) = restore_check::refusal(restore, target) else {
-        return Ok(());
-    };
-
-    objects::delete::<Restore>(connection, &restore.name_any()).await?;
-    match existing.filter(|existing| is_unusable && WriteMode::of(existing.args).is_none()) {
-        Some(existing) => bail!(
-            "{refusal}\nNothing was changed. A whole backup is merged into existing files only with --overwrite or \
-             --skip-existing, because that can corrupt a database. {}",
-            existing.alternatives()
-        ),
-        None => bail!("{refusal}\nNothing was changed."),
-    }
+    let refusal = restore_check::refusal(restore, target).unwrap_or_default();
+    let advice = existing.map(|existing| existing.advice(restore));
+    bail!("{refusal}\nNothing was changed.{}", advice.unwrap_or_default())
 }
 
 fn report(args: &Args, restore: Restore, target: &str) -> Result<String> {

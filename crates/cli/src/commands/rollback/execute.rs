@@ -21,6 +21,7 @@ use crate::backups::snapshots;
 use crate::client::connect::{Connection, scoped};
 use crate::client::objects;
 use crate::client::patch::RequestMode;
+use crate::client::wait::Wait;
 use crate::rollbacks::rollback_state::{RollbackRun, RollbackState};
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check::{self, may_have_written};
@@ -201,9 +202,12 @@ impl<'a> Rollback<'a> {
     async fn wait_until_unused(&self) -> Result<(), Halt> {
         let pvcs = pvcs(self.plans);
         let api = scoped::<Pod>(self.connection, Some(&self.connection.namespace));
+        let wait = Wait::until(self.deadline);
+        let list =
+            async || objects::list::<Pod>(self.connection, Some(&self.connection.namespace), None).await;
         let mut announced = String::new();
         loop {
-            let pods = objects::list::<Pod>(self.connection, Some(&self.connection.namespace), None).await?;
+            let pods = wait.read(&list).await?;
             // The pods of dry runs come last, so that they do not hide a pod that is announced.
             let Some(pod) = pods
                 .iter()
@@ -214,7 +218,7 @@ impl<'a> Rollback<'a> {
             };
 
             let name = pod.name_any();
-            if self.deadline.is_some_and(|at| Instant::now() >= at) {
+            if wait.is_over() {
                 return Err(anyhow!("timed out waiting for pod {name} to stop").into());
             }
             if name != announced && !self.is_own_check(pod) {
@@ -223,7 +227,7 @@ impl<'a> Rollback<'a> {
             }
 
             self.check_other_pods().await?;
-            objects::changed(&api, pod, POLL_INTERVAL).await;
+            wait.changed(&api, pod).await;
         }
     }
 
@@ -253,7 +257,8 @@ impl<'a> Rollback<'a> {
     }
 
     async fn check_other_pods(&self) -> Result<(), Halt> {
-        let found = conflicts::other_users(self.connection, &self.workloads, &pvcs(self.plans)).await?;
+        let read = async || conflicts::other_users(self.connection, &self.workloads, &pvcs(self.plans)).await;
+        let found = Wait::until(self.deadline).read(read).await?;
         match found.first() {
             Some(conflict) => Err(Halt::Refused(format!(
                 "something else began to use the volume.{conflict}"
@@ -326,9 +331,9 @@ impl<'a> Rollback<'a> {
                     tell!("PVC {pvc}: {}", runs::message(&restore));
                 }
                 Some(Outcome::Succeeded) => tell!("{}", runs::message(&restore)),
-                Some(Outcome::Failed) => {}
-                // The Restore would start as soon as the namespace allows root.
-                None => objects::delete::<Restore>(connection, &restore.name_any()).await?,
+                Some(Outcome::Failed) | None => {
+                    restore_check::discard_if_refused(connection, &restore).await?;
+                }
             }
 
             is_unchanged &= !may_have_written(&restore);

@@ -13,16 +13,19 @@ use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use kube::{Api, ResourceExt as _};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
+use crate::client::wait::Wait;
 use crate::client::{MANAGER, objects};
 use crate::rollbacks::workload::Workload;
 use crate::terminal::transcript::tell;
 
 const LEASE_DURATION: Duration = Duration::from_secs(15);
-const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE_DURATION.as_millis() as u64 / 10);
+/// How often a rollback renews a Lease within its duration.
+const RENEWALS: u64 = 10;
+const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE_DURATION.as_millis() as u64 / RENEWALS);
 /// Kubernetes' limit for the name of an object.
 const MAX_NAME_LENGTH: usize = 253;
 
@@ -82,10 +85,13 @@ impl<'a> Lock<'a> {
             tell!("Checking whether an earlier rollback is still running.");
         }
 
-        let end = Instant::now() + LEASE_DURATION;
-        while !unchanged.is_empty() && Instant::now() < end {
-            sleep(RENEW_INTERVAL).await;
-            let current = self.read().await?;
+        let wait = Wait::until(None).every(RENEW_INTERVAL);
+        // The time is counted in reads, because a running rollback cannot renew during an outage of the API server.
+        for _ in 0..RENEWALS {
+            if unchanged.is_empty() {
+                break;
+            }
+            let current = wait.next(async || self.read().await).await?;
             for (name, lease) in &current {
                 if unchanged.get(name) != Some(lease) {
                     return Err(self.refusal(name));
@@ -219,6 +225,13 @@ impl<'a> Lock<'a> {
     fn failed(&self, verb: &str, error: kube::Error) -> anyhow::Error {
         objects::failed(verb, "leases", Some(&self.connection.namespace), error)
     }
+}
+
+/// Whether a rollback has renewed the PVC's Lease lately. This compares clocks, so it is only for messages.
+pub async fn is_running(connection: &Connection, pvc: &str) -> bool {
+    let lease = objects::find::<Lease>(connection, &lease_name(&format!("pvc/{pvc}"))).await;
+    let renewed = lease.ok().and_then(|lease| lease?.spec?.renew_time);
+    renewed.is_some_and(|time| clock::now().duration_since(time.0).unsigned_abs() < LEASE_DURATION)
 }
 
 fn post_params() -> PostParams {

@@ -9,7 +9,7 @@ mod effects;
 mod execute;
 mod gitops;
 mod leftovers;
-mod lock;
+pub mod lock;
 mod permissions;
 mod plan;
 mod rest;

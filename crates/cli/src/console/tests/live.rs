@@ -223,7 +223,8 @@ async fn action_whose_api_server_is_lost_has_an_unknown_result() {
         live.act("backup?ns=shop&source=wiki", "").await;
         live.expect_state("10s", "Running").await;
         live.env.fail_requests("snapshots");
-        let page = live.expect_state("2m", "Unknown").await;
+        live.env.advance("10s").await;
+        let page = live.expect_state("6m", "Unknown").await;
         assert!(page.contains("may still be running"), "{page}");
         live.expect("history?ns=shop&policy=wiki", 400, &["That did not work"])
             .await;
@@ -272,6 +273,162 @@ async fn failing_session_gives_a_message_and_an_expired_one_is_replaced() {
         }
         live.env.settle().await;
         live.expect(&pages[0], 200, &["v1"]).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undeleting_beyond_the_quota_warns_and_succeeds() {
+    let env = quota::protected(&[("v1", 1 << 30)]).await;
+    env.ok("backup wiki").await;
+    env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
+    let hard = json!({ names::QUOTA_COUNT: "1" });
+    env.put("resourcequotas/backups", json!({ "spec": { "hard": hard } }));
+    let variables = json!([{ "name": "HOLDFAST_QUOTA_ENFORCEMENT", "value": "true" }]);
+    let pod = json!({ "spec": { "containers": [{ "name": "operator", "env": variables }] } });
+    env.put(
+        "deployments/holdfast-system/holdfast-operator",
+        json!({ "spec": { "template": pod } }),
+    );
+    env.advance("2m").await;
+    with_tasks(env, async |live| {
+        live.act("undelete?ns=shop&all=yes", "").await;
+        let page = live.expect_state("1m", "Succeeded").await;
+        assert!(page.contains("over its limit"), "{page}");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn undeleting_all_of_a_filtered_list_leaves_other_pvcs_alone() {
+    for has_policy in [true, false] {
+        let env = TestEnv::unprotected(&["shop"], &["data", "db"]).await;
+        env.ok("protect deployment/wiki").await;
+        env.ok("backup wiki").await;
+        for name in env.names("snapshots") {
+            env.delete(&format!("snapshots/{name}"));
+        }
+        env.settle().await;
+        if !has_policy {
+            env.delete("snapshotpolicies/wiki");
+        }
+        with_tasks(env, async |live| {
+            let page = live.expect("deletions?ns=shop&pvc=db", 200, &[]).await;
+            let before = page.split_once(">Undelete all").unwrap().0;
+            let action = before
+                .rsplit_once("action=\"")
+                .unwrap()
+                .1
+                .split('"')
+                .next()
+                .unwrap();
+            live.act(&action.replace("&amp;", "&"), "").await;
+            live.expect_state("1m", "Succeeded").await;
+
+            let listed = live.env.ok("deletions -o json").await.stdout;
+            let listed: Value = serde_json::from_str(&listed).unwrap();
+            let pvcs = listed["deletions"]
+                .as_array()
+                .unwrap()
+                .iter()
+                .map(|it| &it["pvc"]);
+            assert_eq!(pvcs.collect::<Vec<_>>(), ["data"; 2]);
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_that_leaves_a_decision_open_is_partial_unless_it_restored_nothing() {
+    let env = TestEnv::unprotected(&["shop"], &["data"]).await;
+    env.add_application("shop", "blog", &["posts"]).await;
+    env.ok("protect --all --yes").await;
+    for pvc in ["data", "posts"] {
+        env.delete(&format!("persistentvolumeclaims/{pvc}"));
+    }
+    env.settle().await;
+    env.add_application("shop", "blog", &["posts"]).await;
+    with_tasks(env, async |live| {
+        for state in ["Partial", "Failed"] {
+            live.act("restore?ns=shop&all=1", "").await;
+            let page = live.expect_state("2m", state).await;
+            assert!(page.contains("1 restored"), "{page}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn open_confirmation_outlasts_another_action() {
+    let env = TestEnv::protected().await;
+    env.add_application("shop", "blog", &["posts"]).await;
+    with_tasks(env, async |live| {
+        let rollback = format!("rollback?{}", live.source());
+        live.env.ok("protect posts").await;
+        live.act(&rollback, "check=yes").await;
+        live.expect_state("1m", "Waiting").await;
+        live.act("backup?ns=shop&source=posts&pvc=posts", "").await;
+        assert!(
+            live.expect_state("1m", "Succeeded")
+                .await
+                .contains("name=\"confirm\"")
+        );
+
+        live.act(&rollback, "confirm=yes").await;
+        assert!(
+            !live
+                .expect_state("5m", "Succeeded")
+                .await
+                .contains("name=\"confirm\"")
+        );
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_whose_api_server_is_lost_has_an_unknown_result() {
+    let env = TestEnv::protected().await;
+    env.set_fault(Op::Restore, Fault::Stall);
+    with_tasks(env, async |live| {
+        live.act(&format!("restore?{}", live.source()), "to=copy").await;
+        live.expect_state("10s", "Running").await;
+        live.env.fail_requests("restores");
+        live.env.advance("10s").await;
+        assert!(live.expect_state("6m", "Unknown").await.contains("To cancel it"));
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn comparison_prefers_an_ordinary_backup_and_names_a_safety_backup() {
+    let env = TestEnv::protected().await;
+    let first = env.names("snapshots").remove(0);
+    env.ok("rollback wiki --yes").await;
+    env.ok("backup wiki --name last").await;
+    browsing::simulate_sessions(&env);
+    with_tasks(env, async |live| {
+        let selected = format!("{first}\" selected>");
+        live.expect(
+            "diff?ns=shop&source=snapshot/last",
+            200,
+            &[&selected, "(safety backup)"],
+        )
+        .await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_for_a_name_that_looks_like_a_flag_prints_a_command_for_the_same_search() {
+    let env = TestEnv::protected().await;
+    browsing::simulate_sessions(&env);
+    with_tasks(env, async |live| {
+        live.expect(
+            &format!("find?{}&q=-rf", live.source()),
+            200,
+            &["-n shop -- -rf<"],
+        )
+        .await;
     })
     .await;
 }

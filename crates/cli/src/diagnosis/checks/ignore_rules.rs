@@ -25,7 +25,8 @@ fn finding(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Finding> {
     let sources = pvcs.iter().filter_map(|pvc| policy.spec.path_of(namespace, pvc));
     let mounts: Vec<_> = mounts.map(|mount| mount.path).chain(sources).collect();
 
-    let message = rules.iter().find_map(|rule| mistake(rule, &mounts))?;
+    let mistakes = rules.iter().filter_map(|rule| mistake(rule, &mounts));
+    let message = mistakes.reduce(|all, next| format!("{all} {next}"))?;
     let object = ObjectName::of(policy);
     let finding = Finding::new(Severity::Warning, &object, Reason::InvalidSpec, &message);
     Some(finding.with([kubectl::edit(&object, "")]))
@@ -77,5 +78,12 @@ mod tests {
             env.ok("doctor").await.assert_has(rule);
             env.ok("backup wiki").await;
         }
+
+        set(json!(["./a", "./b", "/data/c"]));
+        env.ok("doctor")
+            .await
+            .assert_has("./a")
+            .assert_has("./b")
+            .assert_has("/data/c");
     }
 }

@@ -7,13 +7,13 @@ use anyhow::{Result, ensure};
 use holdfast_api::{Restore, SnapshotPolicy};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
-use tokio::time::{Instant, sleep};
 
 use super::{Volume, published};
 use crate::client::any_object::AnyObject;
 use crate::client::connect::Connection;
 use crate::client::object_name::ObjectName;
 use crate::client::objects;
+use crate::client::wait::Wait;
 use crate::diagnosis::inventory::Inventory;
 
 /// The time within which the operator normally publishes the effect of a change.
@@ -26,19 +26,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// # Errors
 /// If the policy cannot be read, or its status is still stale after 30 seconds.
 pub async fn wait_for_policy_status(connection: &Connection, name: &str) -> Result<SnapshotPolicy> {
-    let deadline = Instant::now() + MAX_STATUS_WAIT;
-    loop {
-        let policy = objects::get::<SnapshotPolicy>(connection, name).await?;
-        if has_current_status(&policy) {
-            return Ok(policy);
-        }
-
+    let wait = Wait::at_most(MAX_STATUS_WAIT, None).every(POLL_INTERVAL);
+    let read = async || objects::get::<SnapshotPolicy>(connection, name).await;
+    let mut policy = read().await?;
+    while !has_current_status(&policy) {
         ensure!(
-            Instant::now() < deadline,
+            !wait.is_over(),
             "the operator has not updated the status of policy {name}: check that it is running, and repeat this command"
         );
-        sleep(POLL_INTERVAL).await;
+        policy = wait.next(&read).await?;
     }
+    Ok(policy)
 }
 
 /// The operator writes the selected PVCs and the health separately, each with the generation that it has observed.

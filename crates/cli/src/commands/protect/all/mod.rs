@@ -113,7 +113,7 @@ async fn review_and_apply(
     }
 
     let flags = &args.flags;
-    let table = plan::describe(plans, flags.output);
+    let table = plan::describe(plans);
     flags.say(&format!("{}\n\n{settings}\n", table.trim_end()))?;
     let with_root = decide_root_access(args, plans)?;
     if flags.dry_run.is_some() {

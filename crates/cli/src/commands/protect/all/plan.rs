@@ -23,7 +23,7 @@ use crate::protection::new_policy::keep_arguments;
 use crate::protection::persistent_cache;
 use crate::protection::schedule;
 use crate::recovery::protection::LostPolicy;
-use crate::terminal::output::{Column, Output, cell, fitted_table};
+use crate::terminal::output::{Column, cell, table};
 use crate::workloads::pvc_group::Group;
 
 /// What the command does in one namespace.
@@ -370,7 +370,7 @@ fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Resul
 }
 
 /// A table of the planned PVCs of all namespaces, followed by the total size of their caches, and by each remark once.
-pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
+pub fn describe(namespaces: &[NamespacePlan]) -> String {
     let mut rows = Vec::<[String; 8]>::new();
     let mut remarks = BTreeMap::<&str, Vec<String>>::new();
     let mut all_caches = 0_i64;
@@ -390,18 +390,16 @@ pub fn describe(namespaces: &[NamespacePlan], output: Output) -> String {
     }
 
     let columns = [
-        Column::new("NAMESPACE"),
-        Column::new("POLICY"),
-        Column::new("ACTION"),
-        Column::new("PVC"),
-        Column::new("REPOSITORY"),
-        Column::new("COPY METHOD"),
-        Column::new("USER"),
-        Column::new("CACHE").shown_if(all_caches > 0),
+        "NAMESPACE",
+        "POLICY",
+        "ACTION",
+        "PVC",
+        "REPOSITORY",
+        "COPY METHOD",
+        "USER",
+        "CACHE",
     ];
-    let wide = output == Output::Wide;
-
-    let mut text = fitted_table(columns, &["COPY METHOD", "POLICY", "ACTION"], wide, rows);
+    let mut text = table(columns.map(Column::new), rows);
     if all_caches > 0 {
         let total = amount::rounded_bytes(all_caches);
         text.push_str(&format!("\nThe cache PVCs request {total} in all."));

@@ -62,7 +62,7 @@ fn pvcs_are_grouped_by_their_only_workload_under_unused_names() {
         policies(&plan),
         ["db=db-0,db-1", "gallery=photos,config", "db-2=db", "media=media"]
     );
-    let text = plan::describe(&[plan], crate::terminal::output::Output::Table);
+    let text = plan::describe(&[plan]);
     assert_eq!(text.matches("need no set-up").count(), 1, "{text}");
 }
 
@@ -172,10 +172,7 @@ fn backups_of_a_re_created_namespace_are_not_adopted_unasked() {
     let backup = json!({ "namespace": "shop", "pvc": "photos", "startTime": "2026-03-01T00:00:00Z" });
     state.inventory.objects[0]
         .edit(|repository| repository["status"]["catalog"] = json!({ "unplaced": [backup] }));
-    let text = plan::describe(
-        &[NamespacePlan::new(state, Vec::new(), &args("-A"))],
-        crate::terminal::output::Output::Table,
-    );
+    let text = plan::describe(&[NamespacePlan::new(state, Vec::new(), &args("-A"))]);
     assert!(text.contains("restore first"), "{text}");
 }
 
@@ -191,7 +188,7 @@ fn plan_shows_the_total_size_of_the_caches() {
     }
 
     let plan = NamespacePlan::new(state, vec![workload("db", &["db-0", "db-1"])], &args("-A"));
-    let text = plan::describe(&[plan], crate::terminal::output::Output::Table);
+    let text = plan::describe(&[plan]);
     assert_eq!(text.matches(" 2Gi").count(), 3, "{text}");
     assert!(text.contains("The cache PVCs request 6Gi in all."), "{text}");
 }

@@ -21,7 +21,7 @@ use crate::recovery::plan::{Action, LOSS_ACCEPTED, Plan, Step};
 use crate::recovery::protection;
 use crate::recovery::storage::{self, Storage};
 use crate::terminal::namespaces;
-use crate::terminal::output::{Column, cell, fitted_table, table};
+use crate::terminal::output::{Column, cell, table};
 
 /// Describes a PVC that a recovery can overwrite.
 pub const LACKS_DATA: &str = "The PVC has shrunk, or was re-created or only partly restored. It may lack its earlier data, and may hold newer data.";
@@ -335,24 +335,17 @@ pub fn pvcs(rows: &[Row<'_>], layout: Layout) -> String {
 }
 
 fn table_of_pvcs(rows: &[Row<'_>], layout: Layout) -> String {
-    let has = |value: fn(&Row<'_>) -> bool| rows.iter().any(value);
     let columns = [
         Column::new("NAMESPACE").shown_if(layout.has_namespaces),
         Column::new("PVC"),
         Column::new("ACTION"),
-        Column::new("SNAPSHOT").shown_if(layout.is_wide && has(|row| row.snapshot.is_some())),
-        Column::new("BACKUP").shown_if(has(|row| row.started.is_some())),
-        Column::new("SIZE").shown_if(has(|row| row.bytes.is_some())),
-        Column::new("CAPACITY").shown_if(has(|row| row.new.capacity.is_some())),
-        Column::new("STORAGECLASS").shown_if(has(|row| row.new.storage_class_name.is_some())),
+        Column::new("SNAPSHOT").shown_if(layout.is_wide),
+        Column::new("BACKUP"),
+        Column::new("SIZE"),
+        Column::new("CAPACITY"),
+        Column::new("STORAGECLASS"),
     ];
-
-    fitted_table(
-        columns,
-        &["CAPACITY", "STORAGECLASS"],
-        layout.is_wide,
-        rows.iter().map(Row::cells),
-    )
+    table(columns, rows.iter().map(Row::cells))
 }
 
 fn table_of_actions(rows: &[Row<'_>]) -> String {

@@ -22,9 +22,9 @@ use super::{overwrite, restores};
 use crate::backups::restore_user::{allow_root, allow_root_command};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::{dumps, larger_pvc};
+use crate::client::MANAGER;
 use crate::client::any_object::AnyObject;
 use crate::client::patch::RequestMode;
-use crate::client::{MANAGER, objects};
 use crate::recovery::choice::Choice;
 use crate::recovery::plan::{Action, Plan, Step};
 use crate::terminal::{interrupt, output, progress, restore_check, transcript};
@@ -265,6 +265,10 @@ impl Execution<'_> {
             .await
             .context("Cannot follow the Restore")?;
         let message = runs::message(&restore);
+        // A repeated command can name another user only if the waiting Restore is gone.
+        if step.action == Action::Restore || restore.outcome().is_none() {
+            restore_check::discard_if_refused(&connection, &restore).await?;
+        }
         match restore.outcome() {
             Some(Outcome::Succeeded) => {}
             Some(Outcome::Failed) if let Some(larger) = larger_pvc::command(&restore) => bail!(
@@ -272,11 +276,7 @@ impl Execution<'_> {
                 args.user.add_to(larger)
             ),
             Some(Outcome::Failed) => bail!("The restore failed: {message}"),
-            None if restore_check::needs_user(&restore) => {
-                // A repeated command can then name another user.
-                objects::delete::<Restore>(&connection, &restore.name_any()).await?;
-                bail!("The restore was refused: {message}");
-            }
+            None if restore_check::needs_user(&restore) => bail!("The restore was refused: {message}"),
             None => bail!("The Restore has not finished, and continues: {message}"),
         }
 

@@ -36,6 +36,7 @@ use crate::client::failure::{Code, code_of, failure};
 use crate::recovery::plan::Plan;
 use crate::recovery::storage::Storage;
 use crate::terminal::output::Output;
+use crate::terminal::transcript;
 
 /// Restores and protects the PVCs, and ends with their count.
 ///
@@ -99,7 +100,8 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
     execute::take_over(&recovery, &plans, &report).await?;
     report.print(&recovery).await?;
 
-    report::count_left_out(&recovery, &plans);
+    report::count_left_out(&recovery, &plans).await;
+    transcript::update(|transcript| transcript.has_result = recovery.tally.restored.get() > 0);
     let Recovery {
         backups,
         consent,

@@ -17,7 +17,7 @@ use holdfast_core::{history, units};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, ResourceExt as _};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::tally::{Subject, Tally};
 use crate::backups::catalog::{
@@ -29,6 +29,7 @@ use crate::client::any_object::AnyObject;
 use crate::client::connect::{Connection, RequestInfo};
 use crate::client::failure::{Code, failure};
 use crate::client::text::{printable, some_of};
+use crate::client::wait::Wait;
 use crate::client::{clock, objects};
 use crate::commands::restore::args::Args;
 use crate::recovery::elsewhere;
@@ -213,19 +214,15 @@ impl Backups {
 
     /// Like [`Self::read`], but requests no scan.
     pub async fn list(connection: &Connection, args: &Args) -> Result<Self> {
-        let limit = Instant::now() + MAX_WAIT;
-        let deadline = args
-            .flags
-            .deadline()
-            .map_or(limit, |deadline| deadline.min(limit));
-
+        let wait = Wait::at_most(MAX_WAIT, args.flags.deadline()).every(POLL_INTERVAL);
         let mut this = Self::without_snapshots(connection, args).await?;
         if this.is_pending() {
             tell!("Waiting for the repository to list the backups.");
         }
-        while this.is_pending() && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-            this = Self::without_snapshots(connection, args).await?;
+        while this.is_pending() && !wait.is_over() {
+            this = wait
+                .next(async || Self::without_snapshots(connection, args).await)
+                .await?;
         }
 
         this.read_snapshots(connection, args).await?;

@@ -7,6 +7,7 @@ use super::describe::{self, LACKS_DATA, OVERWRITE_EFFECT};
 use super::tally::Subject;
 use crate::backups::candidates::Candidates;
 use crate::client::text::printable;
+use crate::commands::rollback::lock;
 use crate::recovery::plan::{Action, Plan, Step};
 
 /// An existing PVC that lacks its data, and that was not overwritten.
@@ -16,7 +17,7 @@ struct ExistingPvc<'a> {
 }
 
 /// Adds the PVCs on which the recovery has not worked to its tally.
-pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
+pub async fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
     let tally = &recovery.tally;
     let mut existing = Vec::new();
     for plan in plans {
@@ -27,6 +28,11 @@ pub fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
                 namespace,
                 name: choice.pvc,
             };
+            let connection = recovery.connection.in_namespace(namespace);
+            if *action == Action::AskToOverwrite && lock::is_running(&connection, choice.pvc).await {
+                tally.fail(subject, "A rollback of it is running. Wait until that has ended.");
+                continue;
+            }
             if let Some(candidates) = undecided.iter().find(|candidates| candidates.covers(choice.pvc)) {
                 tally.fail(subject, how_to_choose(candidates, namespace, *action));
                 continue;

@@ -15,8 +15,8 @@ use super::context::Recovery;
 use crate::backups::progress::RateMeter;
 use crate::backups::runs::{self, Run as _};
 use crate::client::objects;
+use crate::client::wait::Wait;
 use crate::terminal::restore_check::{self, BlockedTime};
-use crate::terminal::submit::PollErrors;
 use crate::terminal::transcript::tell;
 
 /// How long a volume or a pod may fail to start before `-A` stops waiting for its Restore.
@@ -110,7 +110,7 @@ impl Waiter {
     pub async fn poll(&self, recovery: &Recovery<'_>, deadline: Option<Instant>) {
         let is_cluster = recovery.args.namespaces.all_namespaces;
         let scope = (!is_cluster).then_some(recovery.connection.namespace.as_str());
-        let mut errors = PollErrors::default();
+        let wait = Wait::until(deadline);
         let mut reported_reasons = HashSet::new();
         let mut listed_count = 0;
 
@@ -122,10 +122,9 @@ impl Waiter {
                 continue;
             }
 
-            let listed = objects::list::<Restore>(recovery.connection, scope, None).await;
-            let mut current: HashMap<_, _> = match errors.tolerate(listed) {
-                Ok(Some(all)) => all.into_iter().map(|restore| (restore.uid(), restore)).collect(),
-                Ok(None) => continue,
+            let list = async || objects::list::<Restore>(recovery.connection, scope, None).await;
+            let mut current: HashMap<_, _> = match wait.read(list).await {
+                Ok(all) => all.into_iter().map(|restore| (restore.uid(), restore)).collect(),
                 Err(error) => {
                     for pending in self.0.take() {
                         pending.finish(Err(anyhow!("{error:#}")));
@@ -135,7 +134,6 @@ impl Waiter {
             };
             listed_count = current.len().try_into().unwrap_or(u32::MAX);
 
-            let is_late = deadline.is_some_and(|at| Instant::now() >= at);
             let mut all = self.0.borrow_mut();
             for mut pending in all.drain(..known).collect::<Vec<_>>() {
                 let Some(restore) = current.remove(&pending.restore.uid()) else {
@@ -149,7 +147,7 @@ impl Waiter {
                 }
 
                 pending.restore = restore;
-                if has_ended || is_late || (is_cluster && pending.is_stuck()) {
+                if has_ended || wait.is_over() || (is_cluster && pending.is_stuck()) {
                     pending.finish(Ok(()));
                 } else {
                     all.push(pending);
