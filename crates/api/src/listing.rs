@@ -8,8 +8,6 @@ use crate::repository::{Engine, RepositoryPhase, RepositorySpec, RepositoryStatu
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-const UNSCANNED_MOVE: &str = "The repository has moved, and its new location cannot be scanned. An administrator finds the cause in its status.";
-
 /// The state of a namespace's list of backups in one repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Listing {
@@ -19,6 +17,8 @@ pub enum Listing {
     Pending(BTreeSet<String>),
     /// The list stays incomplete until someone acts. The message says nothing about other namespaces.
     Failed(String),
+    /// No scan of the repository's new location has succeeded, so that it may lack any backup.
+    UnscannedMove,
     /// A state that only a newer release knows.
     #[serde(untagged)]
     Unknown(serde_json::Value),
@@ -82,11 +82,10 @@ impl Listing {
         if catalog.is_some_and(|catalog| catalog.failures > 0) || (needs_scan && !can_scan(status)) {
             let moved_at = catalog.and_then(|catalog| catalog.moved_at);
             let scanned_at = catalog.and_then(|catalog| catalog.last_refresh_at);
-            let message = if moved_at.is_some() && moved_at >= scanned_at {
-                UNSCANNED_MOVE
-            } else {
-                "The repository cannot be scanned. An administrator finds the cause in its status."
-            };
+            if moved_at.is_some() && moved_at >= scanned_at {
+                return Self::UnscannedMove;
+            }
+            let message = "The repository cannot be scanned. An administrator finds the cause in its status.";
             Self::Failed(message.to_owned())
         } else if let Some(error) = awaiting.get(namespace).and_then(|gap| gap.error) {
             Self::Failed(format!(
@@ -113,10 +112,10 @@ impl Listing {
         matches!(self, Self::Pending(_))
     }
 
-    /// Whether no scan of the repository's new location has succeeded, so that it may lack any backup.
+    /// Whether this is [`Self::UnscannedMove`].
     #[must_use]
     pub fn is_unscanned_move(&self) -> bool {
-        self.cause() == Some(UNSCANNED_MOVE)
+        *self == Self::UnscannedMove
     }
 
     /// Whether backups of this PVC may be missing from the list.
@@ -125,7 +124,7 @@ impl Listing {
         match self {
             Self::Complete => false,
             Self::Pending(pvcs) => pvcs.is_empty() || pvcs.contains(pvc),
-            Self::Failed(_) | Self::Unknown(_) => true,
+            Self::Failed(_) | Self::UnscannedMove | Self::Unknown(_) => true,
         }
     }
 
@@ -138,6 +137,9 @@ impl Listing {
                 Some("The backups were kept and are being listed, which usually takes minutes.")
             }
             Self::Failed(message) => Some(message),
+            Self::UnscannedMove => Some(
+                "The repository has moved, and its new location cannot be scanned. An administrator finds the cause in its status.",
+            ),
             Self::Unknown(_) => Some("The operator is newer than the plugin. Upgrade the plugin."),
         }
     }

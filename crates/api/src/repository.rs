@@ -533,6 +533,8 @@ pub struct StorageStats {
 pub struct DeletionProtectionStatus {
     /// Newest deletionTimestamp that is held. Cleared when no held deletion remains.
     pub latest_held_deletion_at: Option<Timestamp>,
+    /// Why deletions are held, without the commands of the condition `MassDeletionHeld`. For display only.
+    pub hold_summary: Option<String>,
     /// The `allow-mass-deletion` annotation as first observed.
     pub acknowledgement: Option<AcknowledgementRecord>,
     /// Last annotation value rejected as malformed, or as future-dated and not usable.

@@ -32,10 +32,24 @@ impl<'a> TerminatingPvc<'a> {
     /// What is at risk and what to do, without the command.
     #[must_use]
     pub fn explanation(self) -> String {
+        format!("{} {}", self.summary(), self.advice())
+    }
+
+    /// What has happened.
+    #[must_use]
+    pub fn summary(self) -> String {
+        let name = self.name;
+        format!(
+            "PVC {name} is being deleted, but its volume still has the newest data, unless its disk is gone."
+        )
+    }
+
+    /// How to keep the data.
+    #[must_use]
+    pub fn advice(self) -> String {
         let Self { name, volume } = self;
         format!(
-            "PVC {name} is being deleted, but its volume still has the newest data, unless its disk is gone. Keep its \
-             pods running until the volume's reclaim policy is Retain, or Kubernetes deletes that data. If you may not \
+            "Keep its pods running until the volume's reclaim policy is Retain, or Kubernetes deletes that data. If you may not \
              change PersistentVolumes, ask a cluster administrator. Afterwards, save the PVC's manifest and stop the \
              pods. Remove spec.claimRef.uid from PersistentVolume {volume}, create PVC {name} again with \
              spec.volumeName: {volume}, and set the reclaim policy back once the PVC is bound. If the disk is gone, \

@@ -17,7 +17,6 @@ use std::collections::HashMap;
 const CACHE_BYTES: usize = 2 << 20;
 /// Stack size in bytes of the thread that compiles and evaluates CEL rules.
 const STACK_BYTES: usize = 16 << 20;
-const NOT_EVALUATED: &str = "spec cannot be validated";
 
 /// Enum fields that accept unknown values, so that such a value does not stop backups. The deletion controller then
 /// keeps the data.
@@ -63,7 +62,7 @@ impl SpecSchema {
         let mut spec = json!(spec);
         let mut violations = Vec::new();
         check_values(&self.schema, &mut spec, "spec", None, &mut violations);
-        violations.extend(self.evaluate(&spec));
+        violations.extend(self.evaluate(&spec, |_| false));
 
         let mut cache = self.cache.lock();
         if cache.bytes >= CACHE_BYTES {
@@ -89,22 +88,23 @@ impl SpecSchema {
         let mut violations = Vec::new();
         check_values(&root, object, "", Some(kind), &mut violations);
         // A wrong type keeps rules from being evaluated, and the CEL library has no time zones.
-        let is_noise = |text: &str| !violations.is_empty() || text.contains(".timezone: ");
-        let mut errors = self.evaluate(&object["spec"]);
-        errors.retain(|Violation(text)| !(text.starts_with(NOT_EVALUATED) && is_noise(text)));
+        let is_noise = |field: &str| !violations.is_empty() || field.ends_with(".timezone");
+        let errors = self.evaluate(&object["spec"], is_noise);
         [violations, errors].concat()
     }
 
-    fn evaluate(&self, spec: &Value) -> Vec<Violation> {
+    /// `is_noise` selects the paths of the fields at which a rule that cannot be evaluated is ignored.
+    fn evaluate(&self, spec: &Value, is_noise: impl Fn(&str) -> bool) -> Vec<Violation> {
         let errors = on_large_stack(&|| cel::validate_compiled(&self.rules, spec, None)).err();
         let mut errors = errors.map(|errors| errors.into_vec()).unwrap_or_default();
+        errors.retain(|error| error.kind == ErrorKind::ValidationFailure || !is_noise(&error.field_path));
         // Fields are visited in hash order, but condition messages must be stable.
         errors.sort_by(|a, b| a.field_path.cmp(&b.field_path));
         let violations = errors.into_iter().map(|error| {
             Violation(if error.kind == ErrorKind::ValidationFailure {
                 error.message
             } else {
-                format!("{NOT_EVALUATED}: {error}")
+                format!("spec cannot be validated: {error}")
             })
         });
         violations.collect()

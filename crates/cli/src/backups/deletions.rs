@@ -28,13 +28,10 @@ use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::objects;
 use crate::client::patch::MergePatch;
-use crate::client::text::{first_sentence, printable};
 
 /// The values of [`Deletion::kind`].
 const SNAPSHOT: &str = "Snapshot";
 const DELETED_SNAPSHOT: &str = "DeletedSnapshot";
-/// Limits the sentences that the explanation of a hold quotes from conditions.
-const MAX_DETAILS: usize = 5;
 
 /// How far a deletion has progressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -332,11 +329,12 @@ pub fn explain_holds<'a>(
 
         if let Some(by) = &deletion.deleted_by {
             details.extend(by.setting().map(str::to_owned));
-        } else if details.len() < MAX_DETAILS
-            && let Some(condition) = conditions::get(snapshot.conditions(), conditions::DELETION_HELD)
-        {
-            // A hold of format 1 has its cause only here.
-            details.insert(printable(first_sentence(&condition.message).0));
+        } else {
+            // A hold of format 1 has no record.
+            details.insert(
+                "An earlier version held some Snapshots, and their condition DeletionHeld says why."
+                    .to_owned(),
+            );
         }
         let is_recreated = snapshot.owner_references().iter().any(|owner| {
             let current = uids.get(&ObjectKey::new(&deletion.namespace, &owner.name));

@@ -9,10 +9,3 @@ pub fn word(text: &str) -> Option<&str> {
         .all(|c| c.is_ascii_alphanumeric() || "-.:_".contains(c));
     (is_plain && text.starts_with(|c: char| c.is_ascii_alphanumeric())).then_some(text)
 }
-
-/// Splits a message for display into its first sentence, with the period, and the rest.
-pub fn first_sentence(message: &str) -> (&str, &str) {
-    let end = message.find(". ").map_or(message.len(), |at| at + 1);
-    let (first, rest) = message.split_at(end);
-    (first.trim_end(), rest.trim_start())
-}

@@ -15,7 +15,7 @@ use crate::client::connect::{self, Connection};
 use crate::client::failure::{Code, failure};
 use crate::client::objects::Scope;
 use crate::client::text::printable;
-use crate::diagnosis::inventory::{INCOMPLETE_LIST, Inventory};
+use crate::diagnosis::inventory::Inventory;
 use crate::diagnosis::operator::OperatorArgs;
 use crate::diagnosis::{Finding, Risk, Severity, Step, checks, health, manifests, unmanaged};
 use crate::terminal::findings::{MAX_NAMES, affected, by_reason, count, headline, summary};
@@ -55,6 +55,7 @@ pub struct Args {
 struct Diagnosis {
     findings: Vec<Finding>,
     notes: Vec<String>,
+    has_incomplete_list: bool,
     /// What was checked, such as "in namespace shop".
     place: String,
 }
@@ -62,9 +63,8 @@ struct Diagnosis {
 impl Diagnosis {
     /// A loss may show only once the operator has listed the backups and evaluated the PVCs.
     fn failure(&self) -> Option<(Code, &str)> {
-        let mut notes = self.notes.iter();
-        let is_behind = notes.any(|note| note.starts_with(INCOMPLETE_LIST))
-            || self.findings.iter().any(|f| f.reason.is(Reason::NotReconciled));
+        let is_behind =
+            self.has_incomplete_list || self.findings.iter().any(|f| f.reason.is(Reason::NotReconciled));
         if self.findings.iter().any(|f| f.severity == Severity::Error) {
             return Some((Code::Unhealthy, "some problems need attention"));
         }
@@ -92,6 +92,7 @@ pub async fn run(connection: &connect::Args, args: &Args, style: Style) -> Resul
         Diagnosis {
             findings,
             notes,
+            has_incomplete_list: false,
             place: "in the manifests".to_owned(),
         }
     };
@@ -127,7 +128,7 @@ async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis
     }
     let now = clock::now();
 
-    let mut notes = inventory.notes.clone();
+    let mut notes = inventory.notes();
     notes.extend(checks::empty_starts::notices(&inventory, now));
     notes.extend(checks::repositories::notices(&inventory, now));
     notes.extend(checks::misdated::notice(&inventory, now));
@@ -141,6 +142,7 @@ async fn check_cluster(connection: &Connection, args: &Args) -> Result<Diagnosis
     Ok(Diagnosis {
         findings: checks::all(&inventory, now),
         notes,
+        has_incomplete_list: !inventory.incomplete_lists.is_empty(),
         place: args.scope.describe(connection),
     })
 }
@@ -174,23 +176,13 @@ fn command_line(step: &Step, style: Style) -> String {
     format!("  $ {}", style.strong(&printable(&step.to_string())))
 }
 
-/// Drops the sentences that send the user to `doctor`, which the operator writes for those who read a message elsewhere.
-fn without_own_command(message: &str, is_complete: bool) -> String {
-    let is_circular = |sentence: &str| {
-        sentence.contains("kubectl holdfast doctor") && (is_complete || !sentence.contains("doctor -o wide"))
-    };
-    let sentences = message
-        .split_inclusive(". ")
-        .filter(|sentence| !is_circular(sentence));
-    sentences.collect::<String>().trim_end().to_owned()
-}
-
 /// Shows the errors in full. By default, it shows one warning for each reason, with its safe commands.
 fn render(diagnosis: &Diagnosis, args: &Args, style: Style) -> String {
     let Diagnosis {
         findings,
         notes,
         place,
+        ..
     } = diagnosis;
     // A file has no other command that shows its problems.
     let is_complete = args.output == Output::Wide || !args.filename.is_empty();
@@ -201,10 +193,7 @@ fn render(diagnosis: &Diagnosis, args: &Args, style: Style) -> String {
     let mut lines = Vec::new();
     for finding in &full {
         lines.push(headline(finding, style));
-        lines.push(format!(
-            "  {}",
-            printable(&without_own_command(&finding.message, is_complete))
-        ));
+        lines.push(format!("  {}", printable(&finding.message.to_string())));
         let limit = if is_complete { usize::MAX } else { MAX_NAMES };
         lines.extend(affected(finding, limit));
         lines.extend(finding.commands.iter().map(|step| command_line(step, style)));

@@ -224,9 +224,8 @@ impl Layout {
         }
 
         lines.extend_from_slice(&report.notes);
-        let is_complete = !report.notes.iter().any(|note| note.starts_with("Not checked"));
         lines.push(match report.problems.as_slice() {
-            [] if is_complete => style.good("No problems found."),
+            [] if report.notes.is_empty() => style.good("No problems found."),
             found => format!(
                 "{}. For details and fixes: {}",
                 count(found),

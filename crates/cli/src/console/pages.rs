@@ -26,7 +26,6 @@ use crate::backups::retention;
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::clock;
-use crate::client::text::first_sentence;
 use crate::commands::deletions::{self as table, Rows};
 use crate::diagnosis::health::{self, Tone};
 use crate::diagnosis::report::{PvcRow, Report};
@@ -42,9 +41,8 @@ const MAX_PROBLEMS: usize = 20;
 #[derive(Serialize)]
 struct Problem<'a> {
     finding: &'a Finding,
-    /// The first sentence of the message.
     title: &'a str,
-    rest: &'a str,
+    rest: String,
     object: String,
     commands: Vec<String>,
     /// The line that names the other affected objects.
@@ -56,11 +54,10 @@ struct Problem<'a> {
 
 impl<'a> Problem<'a> {
     fn new(finding: &'a Finding) -> Self {
-        let (title, rest) = first_sentence(&finding.message);
         Self {
             finding,
-            title: title.trim_end_matches('.'),
-            rest,
+            title: &finding.message.summary,
+            rest: finding.message.details.join(" "),
             object: finding.object.arguments(),
             commands: finding.commands.iter().map(ToString::to_string).collect(),
             affected: findings::affected(finding, findings::MAX_NAMES),
@@ -503,7 +500,11 @@ fn backup_state(snapshot: &Snapshot, deletion: &Deletion) -> String {
         .unwrap_or(SnapshotPhase::Pending);
 
     if snapshot.metadata.deletion_timestamp.is_some() {
-        format!("{:?}", deletion.state).replace("Pending", "Deleting")
+        if deletion.state == State::Pending {
+            "Deleting".to_owned()
+        } else {
+            format!("{:?}", deletion.state)
+        }
     } else if deletion.standing.grade == Grade::Restarted {
         "Inconsistent".to_owned()
     } else if deletion.standing.place != Place::Available {

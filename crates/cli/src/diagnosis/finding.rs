@@ -80,6 +80,31 @@ pub struct Related {
     pub repository: Option<ObjectName>,
 }
 
+/// Text for people, which can quote a tenant. No decision depends on it (`docs/design/plugin.md#messages`).
+#[derive(Debug, Default, SerializeDisplay)]
+pub struct Message {
+    /// What is wrong. A brief view shows only this.
+    pub summary: String,
+    /// Further sentences, or none.
+    pub details: Vec<String>,
+}
+
+impl Message {
+    pub fn new(summary: impl Into<String>, details: &[&str]) -> Self {
+        Self {
+            summary: summary.into(),
+            details: details.iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary)?;
+        self.details.iter().try_for_each(|detail| write!(f, " {detail}"))
+    }
+}
+
 /// One problem. `-o json` prints it as it is.
 #[serde_as]
 #[derive(Debug, Serialize)]
@@ -92,8 +117,7 @@ pub struct Finding {
     /// The most specific reason that is known, such as the class of a failed Job.
     #[serde_as(as = "Option<DisplayFromStr>")]
     pub cause: Option<Reason>,
-    /// Text for people, which can quote a tenant. No decision depends on it.
-    pub message: String,
+    pub message: Message,
     /// Commands that fix the problem or, if the cause is outside the cluster, show its details.
     pub commands: Vec<Step>,
     /// Number of other objects that the finding stands for, such as Snapshots of the same PVC.
@@ -109,7 +133,7 @@ impl Finding {
         severity: Severity,
         object: &ObjectName,
         reason: impl Into<FindingReason>,
-        message: &str,
+        summary: &str,
     ) -> Self {
         let reason = reason.into();
         Self {
@@ -118,20 +142,19 @@ impl Finding {
             related: Related::default(),
             cause: reason.known(),
             reason,
-            message: message.to_owned(),
+            message: Message::new(summary, &[]),
             commands: Vec::new(),
             similar: 0,
             affected: Vec::new(),
         }
     }
 
-    /// Adds sentences to the message.
-    pub(super) fn explain(mut self, sentences: impl IntoIterator<Item: AsRef<str>>) -> Self {
-        for sentence in sentences {
-            if !sentence.as_ref().is_empty() {
-                self.message = format!("{} {}", self.message, sentence.as_ref());
-            }
-        }
+    /// Adds sentences to the details of the message.
+    pub(super) fn explain(mut self, sentences: impl IntoIterator<Item: Display>) -> Self {
+        let sentences = sentences.into_iter().map(|sentence| sentence.to_string());
+        self.message
+            .details
+            .extend(sentences.filter(|sentence| !sentence.is_empty()));
         self
     }
 

@@ -49,8 +49,6 @@ use crate::workloads::volumes::ReleasedVolumes;
 
 /// Maximum concurrent requests for password Secrets.
 const CONCURRENT_GETS: usize = 16;
-/// The start of the note about a repository whose list is incomplete, which changes the exit code of `doctor`.
-pub const INCOMPLETE_LIST: &str = "Not checked: whether repository";
 /// How long a report says that a PVC or a replicated repository started empty.
 pub const EMPTY_START_NOTICE: SignedDuration = SignedDuration::from_hours(7 * 24);
 
@@ -91,8 +89,12 @@ pub struct Inventory {
     /// [`Self::read_for_report`] reads these if the driver of a PVC needs a particular VolumeSnapshotClass.
     pub classes: Classes,
     pub operator: Operator,
-    /// Messages about objects that could not be read.
-    pub notes: Vec<String>,
+    /// What the user may not list.
+    pub forbidden: Vec<String>,
+    /// The repositories whose lists of backups are incomplete, by name. Only [`Self::read_for_report`] finds them.
+    pub incomplete_lists: BTreeMap<String, Listing>,
+    /// Whether [`Self::read_for_report`] could not learn if the lists are complete.
+    pub has_unconfirmed_lists: bool,
     /// The limit that applied while the objects were read.
     pub budget: Budget,
 }
@@ -280,7 +282,7 @@ impl Inventory {
                     self.lacks_cluster_repositories |= kind.is::<ClusterRepository>();
                     // The operator publishes in each namespace what these objects mean for its backups.
                     if scope.all_namespaces {
-                        self.note_forbidden(plural);
+                        self.forbidden.push(plural.clone());
                     }
                 }
                 Err(error) => return Err(objects::failed("list", plural, namespace, error)),
@@ -327,7 +329,7 @@ impl Inventory {
         .await;
         match found {
             Err(error) if failure::is_forbidden(&error) => {
-                self.note_forbidden("the cronjobs of restore tests");
+                self.forbidden.push("the cronjobs of restore tests".to_owned());
             }
             tests => self.restore_tests = tests?,
         }
@@ -389,13 +391,22 @@ impl Inventory {
         listings.any(|(_, listing)| listing.is_pending())
     }
 
-    /// Adds `objects` to the one note that names everything that the user may not list.
-    fn note_forbidden(&mut self, objects: &str) {
-        const START: &str = "Not checked: you may not list";
-        match self.notes.iter_mut().find(|note| note.starts_with(START)) {
-            Some(note) => *note = format!("{} or {objects}.", note.trim_end_matches('.')),
-            None => self.notes.push(format!("{START} {objects}.")),
-        }
+    /// Says what could not be checked.
+    pub fn notes(&self) -> Vec<String> {
+        let forbidden = (!self.forbidden.is_empty())
+            .then(|| format!("you may not list {}.", self.forbidden.join(" or ")));
+        let incomplete = self.incomplete_lists.iter().filter_map(|(name, listing)| {
+            Some(format!(
+                "whether repository {name} has backups of lost data. {}",
+                listing.cause()?
+            ))
+        });
+        let unconfirmed = self
+            .has_unconfirmed_lists
+            .then(|| format!("whether all backups are listed. {}", catalog::unconfirmed()));
+        let gaps = forbidden.into_iter().chain(incomplete).chain(unconfirmed);
+        gaps.map(|gap| printable(&format!("Not checked: {gap}")))
+            .collect()
     }
 
     fn note_incomplete_lists(&mut self) {
@@ -406,21 +417,9 @@ impl Inventory {
 
         let selected = self.namespace.iter().chain(self.namespace_labels.keys());
         let listings = selected.flat_map(|namespace| self.listings(namespace));
-        let incomplete: BTreeMap<_, _> = listings.filter(|(_, list)| !list.is_complete()).collect();
-        for (name, listing) in incomplete {
-            self.notes.extend(listing.cause().map(|cause| {
-                printable(&format!(
-                    "{INCOMPLETE_LIST} {name} has backups of lost data. {cause}"
-                ))
-            }));
-        }
-
-        if self.namespace.is_some() && self.lacks_cluster_repositories && self.usable_repositories.is_none() {
-            self.notes.push(format!(
-                "Not checked: whether all backups are listed. {}",
-                catalog::unconfirmed()
-            ));
-        }
+        self.incomplete_lists = listings.filter(|(_, list)| !list.is_complete()).collect();
+        self.has_unconfirmed_lists =
+            self.namespace.is_some() && self.lacks_cluster_repositories && self.usable_repositories.is_none();
     }
 
     /// Looks for deleted password Secrets, which the operator notices only at its next probe or Job. Reads no Secret
@@ -476,7 +475,7 @@ impl Inventory {
 
         match self.budget.list(pages, keep).await {
             Err(error) if RequestInfo::forbidden(&error) => {
-                self.note_forbidden(&plural);
+                self.forbidden.push(plural.into_owned());
                 Ok(None)
             }
             Err(error) => Err(objects::failed("list", &plural, namespace, error)),

@@ -313,7 +313,7 @@ mod tests {
             let field = checker
                 .findings
                 .first()
-                .and_then(|finding| finding.message.split(' ').nth(2));
+                .and_then(|finding| finding.message.summary.split(' ').nth(2));
             assert_eq!(field, expected, "{cron}");
         }
     }
@@ -338,7 +338,7 @@ mod tests {
         let messages: Vec<_> = checker
             .findings
             .iter()
-            .map(|finding| finding.message.as_str())
+            .map(|finding| finding.message.summary.as_str())
             .collect();
         assert_eq!(
             messages,
@@ -387,7 +387,7 @@ mod tests {
             assert!(
                 found.len() == 1
                     && found[0].severity == Severity::Warning
-                    && found[0].message.contains(field),
+                    && found[0].message.summary.contains(field),
                 "{found:?}"
             );
             spec[field] = value;

@@ -19,5 +19,5 @@ pub mod stopped;
 mod tests;
 pub mod unmanaged;
 
-pub use self::finding::{Finding, FindingReason, Related, Risk, Severity, Step};
+pub use self::finding::{Finding, FindingReason, Message, Related, Risk, Severity, Step};
 pub use self::remedies::{back_up_as_root, take_over};

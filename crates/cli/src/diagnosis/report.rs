@@ -93,7 +93,7 @@ impl Report {
             quotas: inventory.limits(),
             uncovered_pvcs: inventory.uncovered_pvcs(),
             problems: checks::all(inventory, now),
-            notes: inventory.notes.clone(),
+            notes: inventory.notes(),
         }
     }
 }

@@ -6,7 +6,7 @@ use holdfast_core::command::Operand as _;
 use holdfast_core::units;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 
-use crate::client::text::{first_sentence, printable, some_of};
+use crate::client::text::{printable, some_of};
 use crate::diagnosis::{Finding, Severity};
 use crate::terminal::style::Style;
 
@@ -62,16 +62,15 @@ fn has_same_reason(a: &Finding, b: &Finding) -> bool {
     a.reason == b.reason && a.cause == b.cause && a.severity == b.severity
 }
 
-/// The headline and the first sentence of the first finding, and the objects of the others.
+/// The headline and the summary of the first finding, and the objects of the others.
 pub fn summary(group: &[&Finding], style: Style) -> Vec<String> {
     let Some((first, others)) = group.split_first() else {
         return Vec::new();
     };
 
     let mut lines = vec![headline(first, style)];
-    let (sentence, _) = first_sentence(&first.message);
-    if !sentence.is_empty() {
-        lines.push(format!("  {}", printable(sentence)));
+    if !first.message.summary.is_empty() {
+        lines.push(format!("  {}", printable(&first.message.summary)));
     }
 
     lines.extend(affected(first, MAX_NAMES));

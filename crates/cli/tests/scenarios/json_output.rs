@@ -53,7 +53,7 @@ fn finding(affected: Vec<Finding>) -> Finding {
         related: Related::default(),
         reason: Reason::QuotaExceeded.into(),
         cause: Some(Reason::QuotaExceeded),
-        message: String::new(),
+        message: Default::default(),
         commands: vec![Step::new("", "")],
         similar: 0,
         affected,

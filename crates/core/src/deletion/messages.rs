@@ -122,7 +122,9 @@ fn held_namespaces(hold: &Hold) -> String {
     list.join(", ")
 }
 
-fn hold_cause(repository: &RepositoryPlan) -> String {
+/// Why the repository holds deletions, as a sentence without its period.
+#[must_use]
+pub fn hold_cause(repository: &RepositoryPlan) -> String {
     let threshold = repository.threshold.unwrap_or_default();
     let pending = match repository.count {
         1 => format!("1 deletion is pending on {}", repository.key),
@@ -277,11 +279,10 @@ pub fn retained(member: &SnapshotFacts, reason: RetainReason) -> String {
                 "The backup was kept in the repository: its effective deletionPolicy is Retain. {next_step}."
             )
         }
-        RetainReason::PruneCancelled => format!(
-            "Pruning was cancelled and the backup was kept in the repository: either it is pinned \
-             there, or backups that retention meant to keep are missing (condition Vanished). \
-             {next_step}."
-        ),
+        // The event adds the cause that the Snapshot's status records.
+        RetainReason::PruneCancelled => {
+            format!("Pruning was cancelled and the backup was kept in the repository. {next_step}.")
+        }
         RetainReason::ReplacedRun => format!(
             "The run was cancelled by concurrencyPolicy Replace but had completed its backup, which was \
              kept in the repository. {next_step}."

@@ -17,7 +17,6 @@ use crate::targets;
 use holdfast_api::names;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
-use holdfast_core::command::Command;
 use holdfast_core::health::MAX_WAIT;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::work::SourceId;
@@ -88,11 +87,8 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             let mut cause = Reason::QuotaExceeded;
             // Nobody should delete data because of a charge that may be too high.
             let verdict = if reason == RejectReason::UsageEstimated {
-                format!(
-                    "The usage is an estimate that can be too high. Wait a few minutes until Holdfast has measured it. If \
-                     the estimate remains, check the repositories with `{}`.",
-                    Command::new("doctor").namespace(&namespace)
-                )
+                "The usage is an estimate that can be too high. Wait a few minutes until Holdfast has measured it. If \
+                 the estimate remains, check that the repositories are ready.".to_owned()
             } else if view.is_safety_backup() {
                 // Its allowance is at least one limit's worth.
                 let limits = quota.limits(&namespace).into_iter();

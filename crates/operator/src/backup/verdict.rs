@@ -369,10 +369,8 @@ impl Facts<'_> {
             ),
             Obstacle::Unmeasured => (
                 "Delete nothing yet: Holdfast is measuring the backups, and then says here what makes room.",
-                format!(
-                    " If this message remains after a few minutes, check the repositories with `{}`.",
-                    Command::new("doctor").namespace(self.namespace)
-                ),
+                " If this message remains after a few minutes, check that the repositories are ready."
+                    .to_owned(),
             ),
             Obstacle::Bin => (
                 "The recycle bin and recent safety backups take the room, so deleting more backups would not help.",
@@ -463,7 +461,7 @@ impl Facts<'_> {
         }
         if parts.len() > MAX_GROUPS {
             text += &format!(
-                "To see the other unmanaged backups, run `{}`. ",
+                "The report of `{}` has all unmanaged backups. ",
                 Command::new("doctor").namespace(namespace)
             );
         }

@@ -126,9 +126,10 @@ impl Reconciler<'_> {
                         scan::schedule(ctx, status, now);
                     }
 
-                    let protection = &mut status.deletion_protection;
-                    protection.get_or_insert_default().latest_held_deletion_at = None;
-                    protection.take_if(|protection| *protection == DeletionProtectionStatus::default());
+                    status
+                        .deletion_protection
+                        .get_or_insert_default()
+                        .latest_held_deletion_at = None;
                 }
 
                 if let Some(MassDeletionCondition { held, reason }) = planned.condition()
@@ -137,7 +138,12 @@ impl Reconciler<'_> {
                     message.extend(users.map(|users| format!(" {users}")));
                     let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
                     list.set(conditions::MASS_DELETION_HELD, held.into(), reason, &message);
+                    status.deletion_protection.get_or_insert_default().hold_summary =
+                        held.then(|| format!("{}.", messages::hold_cause(planned)));
                 }
+
+                let protection = &mut status.deletion_protection;
+                protection.take_if(|protection| *protection == DeletionProtectionStatus::default());
             })
             .await?;
         }

@@ -347,11 +347,7 @@ impl Reconciler<'_> {
             if cause == Withdraw::NotStarted
                 && let Some(repository) = self.repository(&batch.repository)
             {
-                let message = format!(
-                    "{}: {}.",
-                    messages::withdrawn(cause).trim_end_matches('.'),
-                    obstacle
-                );
+                let message = format!("{}: {}.", messages::withdrawn(cause), obstacle);
                 let failed = FailedJob {
                     uid: batch.job.uid(),
                     after_crash: None,

@@ -79,12 +79,14 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: ServerPlan<'_>) -
 async fn deploy(ui: &Ui<'_>, server: &Server) -> Result<bool, StartError> {
     let ctx = ui.ctx;
     let view = ui.repository;
-    if view.unique_id().is_none() || view.spec.suspend || !view.spec_errors.is_empty() {
-        return Err(blocked(
-            Reason::RepositoryNotReady,
-            "Cannot start the web UI: the repository is invalid, suspended or not connected yet. Check its \
-             conditions.",
-        ));
+    let obstacles = [
+        (!view.spec_errors.is_empty(), "invalid"),
+        (view.spec.suspend, "suspended"),
+        (view.unique_id().is_none(), "not connected yet"),
+    ];
+    if let Some((_, state)) = obstacles.iter().find(|(applies, _)| *applies) {
+        let message = format!("Cannot start the web UI: the repository is {state}. Check its conditions.");
+        return Err(blocked(Reason::RepositoryNotReady, message));
     }
 
     if let Some(name) = view.storage().pvc_name()

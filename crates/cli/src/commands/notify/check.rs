@@ -130,7 +130,7 @@ impl Check {
             compactor.add(inventory, object)
         })
         .await?;
-        ensure!(inventory.notes.is_empty(), "{}", inventory.notes.join(" "));
+        ensure!(inventory.forbidden.is_empty(), "{}", inventory.notes().join(" "));
         inventory.operator = Operator::read(connection, &connection.namespace).await?;
 
         for namespace in inventory.budget.exceeded() {
@@ -182,7 +182,7 @@ impl Check {
                     current: key.clone(),
                 });
             }
-            self.errors.insert(key, line(&error.message));
+            self.errors.insert(key, line(&error.message.to_string()));
         }
     }
 

@@ -21,11 +21,10 @@ use super::{GRACE, pvcs};
 use crate::backups::deletions::{Deletion, State};
 use crate::client::any_object::AnyObject;
 use crate::client::object_name::ObjectName;
-use crate::client::text::first_sentence;
 use crate::diagnosis::Severity::{self, Error, Warning};
 use crate::diagnosis::health::Volume;
 use crate::diagnosis::index::Index;
-use crate::diagnosis::{Finding, FindingReason, Related, remedies};
+use crate::diagnosis::{Finding, FindingReason, Message, Related, remedies};
 
 /// How long a failed Restore is an error if it changed no existing PVC.
 const HARMLESS_FAILURE: SignedDuration = SignedDuration::from_hours(24);
@@ -122,7 +121,8 @@ fn of_object(
         } else {
             FindingReason::parse(&condition.reason)
         };
-        let mut finding = Finding::new(severity, &name, reason, &message(condition));
+        let mut finding = Finding::new(severity, &name, reason, "");
+        finding.message = message(object, condition);
         finding.cause = Reason::parse(&condition.reason);
         findings.push(finding);
     }
@@ -135,9 +135,9 @@ fn of_object(
 
     if !object.ignored.is_empty() {
         let paths: Vec<_> = object.ignored.iter().map(|field| field.path()).collect();
-        let advice: Vec<_> = object.ignored.iter().map(|field| field.message()).collect();
-        let text = format!("Holdfast ignores {}. {}.", paths.join(" and "), advice.join(". "));
-        findings.push(Finding::new(Warning, &name, Reason::InvalidSpec, &text));
+        let advice = object.ignored.iter().map(|field| format!("{}.", field.message()));
+        let text = format!("Holdfast ignores {}.", paths.join(" and "));
+        findings.push(Finding::new(Warning, &name, Reason::InvalidSpec, &text).explain(advice));
     }
 
     findings
@@ -165,23 +165,45 @@ fn retried_restore(object: &AnyObject, now: Timestamp) -> Option<Finding> {
     ))
 }
 
-/// The message of a condition. Some messages have a kubectl command that acts without a confirmation. A finding leaves
-/// out each sentence with such a command, because it lists its own commands, with the safe one first.
-pub fn message(condition: &Condition) -> String {
-    let sentences = condition.message.split_inclusive(". ");
-    let explanation: String = sentences.filter(|text| !text.contains("kubectl ")).collect();
-    // The other sentences of a hold repeat what the finding's commands say.
-    let (summary, _) = first_sentence(&explanation);
-    if condition.type_ == c::EXPIRY_HELD {
-        return format!("{summary} Any others expire on their dates, unless you undelete them.");
-    }
-
+/// The message of a finding about the object's condition. The conditions of some remedies have a kubectl command that acts
+/// without a confirmation. A finding does not quote those, because it lists its own commands, with the safe one first.
+pub fn message(object: &AnyObject, condition: &Condition) -> Message {
+    let protection = object
+        .repository_status()
+        .and_then(|status| status.deletion_protection.as_ref());
     match Reason::parse(&condition.reason).map(Reason::remedy) {
-        Some(Remedy::DecideDeletions | Remedy::DecideReplication) => format!("{summary} {DATA_IS_KEPT}"),
-        Some(Remedy::DecideJournal | Remedy::DecidePrivileges | Remedy::RetainVolume) => {
-            explanation.trim_end().to_owned()
+        Some(Remedy::DecideDeletions) if condition.type_ == c::EXPIRY_HELD => {
+            let held = protection
+                .and_then(|protection| protection.bin.as_ref())
+                .map_or(0, |bin| bin.held);
+            Message::new(
+                format!("Backups in the recycle bin that cannot expire without approval: {held}."),
+                &["Any others expire on their dates, unless you undelete them."],
+            )
         }
-        Some(_) | None => condition.message.clone(),
+        Some(Remedy::DecideDeletions) => {
+            let summary = protection.and_then(|protection| protection.hold_summary.as_deref());
+            Message::new(summary.unwrap_or("A mass deletion is held."), &[DATA_IS_KEPT])
+        }
+        Some(Remedy::DecideReplication) => Message::new(
+            "Replication is stopped, because the source lost backups that the destination still has.",
+            &[DATA_IS_KEPT],
+        ),
+        Some(Remedy::DecideJournal) => Message::new(
+            "Adoption of existing backups is paused, because the record of retained backups is incomplete.",
+            &[
+                "The repository's condition JournalIncomplete has the cause. Adoption resumes when a scan finds an object for every backup.",
+            ],
+        ),
+        Some(Remedy::DecidePrivileges) => Message::new(
+            "The Job would run as root or with other elevated privileges (spec.mover.privilegedMode or a security context), which the namespace does not allow.",
+            &[],
+        ),
+        Some(Remedy::RetainVolume) => Message::new(
+            "Deleting the repository's PVC or its namespace would destroy all backups.",
+            &[],
+        ),
+        Some(_) | None => Message::new(&condition.message, &[]),
     }
 }
 

@@ -76,9 +76,9 @@ fn finding(index: &Index<'_>, claim: &PersistentVolumeClaim) -> Option<Finding> 
         return None;
     }
 
-    let message = format!("The PVC started empty, but the backups of {candidate} may have its data. {GUIDE}");
+    let message = format!("The PVC started empty, but the backups of {candidate} may have its data.");
     let dismiss = Approval::SkippedBackups.command(Some(namespace), &format!("kopiarestore/{name}"), NOW);
-    let finding = Finding::new(Severity::Warning, &pvc, Reason::IdentityMismatch, &message);
+    let finding = Finding::new(Severity::Warning, &pvc, Reason::IdentityMismatch, &message).explain([GUIDE]);
     Some(finding.with([Step::new(dismiss, "only if the PVC was meant to start empty")]))
 }
 

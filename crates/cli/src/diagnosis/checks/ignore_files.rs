@@ -23,15 +23,10 @@ fn finding(index: &Index<'_>, pvc: &ObjectName) -> Option<Finding> {
     let files = printable(snapshots::stats(newest)?.unapplied_ignore_files.as_ref()?);
 
     let message = format!(
-        "The backups of PVC {} do not apply the rules in {files}. Only a .kopiaignore in the volume's root applies, if it is \
-         readable text of at most 1,000 rules and 64 KiB. Move the rules there or to spec.files.ignoreRules, and delete the \
-         other files.",
+        "The backups of PVC {} do not apply the rules in {files}.",
         pvc.name
     );
-    Some(Finding::new(
-        Severity::Warning,
-        pvc,
-        Reason::IgnoreFileNotApplied,
-        &message,
-    ))
+    let advice = "Only a .kopiaignore in the volume's root applies, if it is readable text of at most 1,000 rules and 64 KiB. \
+                  Move the rules there or to spec.files.ignoreRules, and delete the other files.";
+    Some(Finding::new(Severity::Warning, pvc, Reason::IgnoreFileNotApplied, &message).explain([advice]))
 }

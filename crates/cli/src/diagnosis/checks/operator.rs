@@ -63,12 +63,12 @@ fn of_deployment(operator: &Operator) -> Option<Finding> {
     let (severity, problem) = match operator.liveness? {
         Liveness::Stopped => (
             Error,
-            "The operator is not running, so no backup starts and every status may be out of date",
+            "The operator is not running, so no backup starts and every status may be out of date.",
         ),
         Liveness::Unknown => (
             Warning,
             "You may not check whether the operator is running, so every status may be out of date: ask to be \
-             added to the Helm value rbac.pluginUsers, which lets you get its Lease",
+             added to the Helm value rbac.pluginUsers, which lets you get its Lease.",
         ),
         Liveness::Running if operator.pauses_deletions => {
             let paused = Finding::new(
@@ -82,10 +82,13 @@ fn of_deployment(operator: &Operator) -> Option<Finding> {
         Liveness::Running => return None,
     };
 
-    let message =
-        format!("{problem}. If the operator is not in namespace {namespace}, add --operator-namespace.");
+    let advice = format!("If the operator is not in namespace {namespace}, add --operator-namespace.");
     let describe = kubectl::describe(format!("deployments,pods,leases -n {namespace}"), "");
-    Some(Finding::new(severity, &object, Reason::OperatorUnavailable, &message).with([describe]))
+    Some(
+        Finding::new(severity, &object, Reason::OperatorUnavailable, problem)
+            .explain([advice])
+            .with([describe]),
+    )
 }
 
 /// Reports an object without a status, or without the health of its PVCs. `policies` have a PVC that is not evaluated.

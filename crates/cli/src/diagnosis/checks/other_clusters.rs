@@ -57,9 +57,10 @@ pub fn finding(index: &Index<'_>, volume: &Volume<'_>, now: Timestamp) -> Option
         return None;
     }
 
-    let message = format!(
-        "Cluster {cluster} also backs up this PVC under the same identity, last at {start:.0}. While its backup is the \
-         newest, a recovery waits for a decision. If that cluster is gone, add its ID to the repository's annotation \
+    let message =
+        format!("Cluster {cluster} also backs up this PVC under the same identity, last at {start:.0}.");
+    let advice = format!(
+        "While its backup is the newest, a recovery waits for a decision. If that cluster is gone, add its ID to the repository's annotation \
          {REPLACES_CLUSTERS}. Each policy's retention can then prune any backup that the cluster took under the policy's identity."
     );
     let finding = Finding::new(
@@ -67,7 +68,8 @@ pub fn finding(index: &Index<'_>, volume: &Volume<'_>, now: Timestamp) -> Option
         &volume.pvc(),
         Reason::OtherClustersFound,
         &message,
-    );
+    )
+    .explain([advice]);
     Some(finding.with([kubectl::edit(
         volume.repository.as_ref()?,
         "if both clusters stay, give each its own spec.identityDefaults.cluster",

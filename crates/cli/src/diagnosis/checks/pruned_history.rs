@@ -35,8 +35,7 @@ fn finding(index: &Index<'_>, pvc: &ObjectName) -> Option<Finding> {
 
     let loss = Loss::of_period(&pruned, &kept);
     let message = format!(
-        "PVC {} loses {} of its {} days of history when its pruned backups expire. If retention pruned them by mistake, \
-         correct the policy, and they return.",
+        "PVC {} loses {} of its {} days of history when its pruned backups expire.",
         pvc.name,
         loss.days(),
         loss.days() + loss.remaining_days
@@ -45,6 +44,7 @@ fn finding(index: &Index<'_>, pvc: &ObjectName) -> Option<Finding> {
         Command::new("deletions").scope(pvc.namespace.as_deref()),
         "lists the backups",
     );
-    loss.is_most()
-        .then(|| Finding::new(Severity::Warning, pvc, Reason::HistoryAtRisk, &message).with([list]))
+    let advice = "If retention pruned them by mistake, correct the policy, and they return.";
+    let finding = Finding::new(Severity::Warning, pvc, Reason::HistoryAtRisk, &message);
+    loss.is_most().then(|| finding.explain([advice]).with([list]))
 }

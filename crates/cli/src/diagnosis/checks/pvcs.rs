@@ -20,7 +20,7 @@ use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::{Inventory, needs_backups};
 use crate::diagnosis::remedies::{self, kubectl};
-use crate::diagnosis::{Finding, FindingReason, Severity, Step};
+use crate::diagnosis::{Finding, FindingReason, Message, Severity, Step};
 use crate::workloads::volumes::{APPLY_MANIFESTS, ReleasedVolume};
 
 /// One finding for each problem, most urgent kind first. [`super::stopped`] reports stopped backups.
@@ -77,7 +77,7 @@ fn point_to_restore(index: &Index<'_>, finding: Finding, restore: &ObjectName) -
 
     finding
         .explain([format!("It waits for Restore {}.", restore.name)])
-        .explain(c::get(object.conditions(), c::READY).map(conditions::message))
+        .explain(c::get(object.conditions(), c::READY).map(|ready| conditions::message(object, ready)))
         .with([kubectl::describe(restore, "")])
 }
 
@@ -148,7 +148,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         && let Some(deletion) = undoable_deletion(index, volume)
     {
         if finding.cause == Some(Reason::NoBackup) {
-            finding.message = format!("PVC {} has only deleted backups.", volume.health.pvc);
+            finding.message.summary = format!("PVC {} has only deleted backups.", volume.health.pvc);
         }
         finding.cause = Some(deletion);
         finding = finding.explain(["Its backups are intact, and can be undeleted."]);
@@ -158,10 +158,8 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
     if finding.cause == Some(Reason::NoBackup)
         && backups.any(|backup| snapshots::standing(backup).place == Place::Deleted)
     {
-        finding.message = format!(
-            "PVC {} has only deleted backups. They are intact, and are restored by name.",
-            volume.health.pvc
-        );
+        let summary = format!("PVC {} has only deleted backups.", volume.health.pvc);
+        finding.message = Message::new(summary, &["They are intact, and are restored by name."]);
         let list = Command::new("snapshots").namespace(&volume.health.namespace);
         finding = finding.with([Step::new(list, "lists their names")]);
     }
@@ -291,17 +289,17 @@ fn keep_volume(index: &Index<'_>, volume: &Volume<'_>, mut finding: Finding) -> 
 
     let keep = match index.terminating.get(&pvc) {
         Some(terminating) if index.inventory.released.is_retained(terminating.volume) => {
-            finding.message = format!(
-                "PVC {} is being deleted, but its volume still has the newest data, unless its disk is gone. \
-                 PersistentVolume {} is retained. If the pods use other PVCs that are being deleted, retain those \
+            let advice = format!(
+                "PersistentVolume {} is retained. If the pods use other PVCs that are being deleted, retain those \
                  volumes too. Then save the PVC's manifest, stop the pods, and run doctor again to see how to bind a \
                  new PVC to the volume, or to restore the PVC.",
-                terminating.name, terminating.volume
+                terminating.volume
             );
+            finding.message = Message::new(terminating.summary(), &[&advice]);
             kubectl::describe(&pvc, "shows the pods that use it")
         }
         Some(terminating) => {
-            finding.message = terminating.explanation();
+            finding.message = Message::new(terminating.summary(), &[&terminating.advice()]);
             Step::new(terminating.retain_command(), "keeps the volume")
         }
         None => kubectl::describe(&pvc, "shows the volume, whose reclaim policy must become Retain"),
@@ -368,7 +366,7 @@ fn details(object: &AnyObject, cause: Option<Reason>) -> String {
                     .iter()
                     .find(|condition| condition.reason == cause)
             })
-            .map(conditions::message)
+            .map(|condition| conditions::message(object, condition).to_string())
             .unwrap_or_default();
     };
 
@@ -562,9 +560,8 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
     let listed = by_name.into_iter().map(|(name, missing)| {
         let object = ObjectName::new::<Namespace>(None, name);
         let message = format!(
-            "Namespace {name} was deleted, but it has backups of {}. The newest is from {:.0}.",
-            units::count(missing.pvc_count as usize, "PVC"),
-            missing.last_backup_time
+            "Namespace {name} was deleted, but it has backups of {}.",
+            units::count(missing.pvc_count as usize, "PVC")
         );
         Finding::new(
             missing.severity.into(),
@@ -572,6 +569,7 @@ pub fn missing_namespaces(inventory: &Inventory) -> Vec<Finding> {
             Reason::NamespaceMissing,
             &message,
         )
+        .explain([format!("The newest is from {:.0}.", missing.last_backup_time)])
         .explain(with_populator.contains(name).then_some(APPLY_MANIFESTS))
         .explain(released_in(inventory, name))
         .with([restore_all(Some(name)), accept_loss(&object)])

@@ -82,8 +82,9 @@ fn finding(inventory: &Inventory, limit: &Limit, object: &ObjectName) -> Finding
         ),
     };
 
-    let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
-    Finding::new(severity, object, Reason::QuotaExceeded, &message).with([
+    let message = format!("{} is at {}.", limit.resource, limit.usage());
+    let finding = Finding::new(severity, object, Reason::QuotaExceeded, &message);
+    finding.explain([effect]).with([
         Step::new(
             Command::new("quota").namespace(&limit.namespace),
             "shows what uses the quota",

@@ -43,10 +43,8 @@ fn missing_password(missing: &MissingPassword) -> Finding {
         key,
     } = missing;
 
-    let message = format!(
-        "Secret {namespace}/{secret} does not exist, so no backup can be taken or restored. Create it again with the \
-         original password: no other password opens the repository."
-    );
+    let message =
+        format!("Secret {namespace}/{secret} does not exist, so no backup can be taken or restored.");
     let create = format!(
         "kubectl create secret generic {} -n {} --from-file={}=FILE",
         word(secret).unwrap_or("NAME"),
@@ -60,6 +58,7 @@ fn missing_password(missing: &MissingPassword) -> Finding {
         Reason::MissingCredentialsSecret,
         &message,
     )
+    .explain(["Create it again with the original password: no other password opens the repository."])
     .with([Step::new(create, "FILE has the original password")])
 }
 
@@ -96,8 +95,13 @@ fn pending_lock(object: &AnyObject) -> Option<Finding> {
     }
 
     let repository = object.object_name();
-    let message = "The operator has not applied the Object Lock setting yet, so the backups may not be locked. \
-                   The storage can still reject the setting.";
+    let message =
+        "The operator has not applied the Object Lock setting yet, so the backups may not be locked.";
     let describe = kubectl::describe(&repository, "shows Protected Until once the backups are locked");
-    Some(Finding::new(Severity::Warning, &repository, Reason::Connecting, message).with([describe]))
+    let finding = Finding::new(Severity::Warning, &repository, Reason::Connecting, message);
+    Some(
+        finding
+            .explain(["The storage can still reject the setting."])
+            .with([describe]),
+    )
 }

@@ -31,7 +31,7 @@ pub fn finding(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Finding
     let object = ObjectName::of(policy);
     let message = format!(
         "VolumeSnapshotClass {class} lacks the parameter `{parameter}`, so each backup also makes the driver's own \
-         backup, and leaves a snapshot until the volume can have no more. Have an administrator add a class with it."
+         backup, and leaves a snapshot until the volume can have no more."
     );
     let edit = kubectl::edit(
         &object,
@@ -44,6 +44,7 @@ pub fn finding(inventory: &Inventory, policy: &SnapshotPolicy) -> Option<Finding
             Reason::SnapshotClassUnsuitable,
             &message,
         )
+        .explain(["Have an administrator add a class with it."])
         .with([edit]),
     )
 }

@@ -25,6 +25,43 @@ fn headlines(inventory: &Inventory) -> Vec<String> {
         .collect()
 }
 
+/// The finding of a Repository whose only condition reports a problem.
+fn of_condition(kind: &str, reason: Reason, message: &str) -> Finding {
+    let mut inventory = Inventory::default();
+    let status = json!({ "conditions": [condition(kind, "True", reason.as_str(), message)] });
+    inventory.insert("Repository", "vault", 1, json!({}), status);
+    of_objects(&inventory, now()).remove(0)
+}
+
+#[test]
+fn wording_of_a_condition_cannot_put_its_approval_command_into_a_finding() {
+    for (kind, reason) in [
+        ("MassDeletionHeld", Reason::ThresholdExceeded),
+        ("ExpiryHeld", Reason::ExpiryHeld),
+        ("JournalIncomplete", Reason::JournalIncomplete),
+        ("StorageAtRisk", Reason::ReclaimPolicyDelete),
+        ("Stalled", Reason::SourceSnapshotsMissing),
+        ("Stalled", Reason::PrivilegedMoverNotPermitted),
+    ] {
+        let [first, second] = [
+            "Run oc annotate x now. Or wait.",
+            "Held, so run kubectl annotate x",
+        ]
+        .map(|message| json!(of_condition(kind, reason, message)));
+        assert_eq!(first, second);
+        assert!(!first.to_string().contains("annotate x"), "{first}");
+        assert_ne!(first["message"], "");
+    }
+}
+
+#[test]
+fn summary_of_a_condition_survives_splitting_its_sentence() {
+    let message = "The storage is in use. Repository b has the same bucket.";
+    let finding = of_condition("Stalled", Reason::InvalidSpec, message);
+    let lines = crate::terminal::findings::summary(&[&finding], Style::PLAIN);
+    assert_eq!(lines[1].trim(), message);
+}
+
 #[test]
 fn ordinary_waits_are_not_errors() {
     for (phase, kind, status, reason, minutes, expected) in [
@@ -118,7 +155,11 @@ fn failed_scan_is_reported_with_its_cause() {
     let status = json!({ "catalog": { "lastError": "port 8443 is blocked" } });
     inventory.insert("Repository", "vault", 1, json!({}), status);
     let findings = all(&inventory, now());
-    assert!(findings.iter().any(|found| found.message.contains("port 8443")));
+    assert!(
+        findings
+            .iter()
+            .any(|found| found.message.to_string().contains("port 8443"))
+    );
 }
 
 #[test]
@@ -213,7 +254,7 @@ fn exceeded_quota_is_a_warning_if_it_is_not_enforced() {
         inventory.operator.enforces_quota = enforced;
         let found = all(&inventory, now());
         assert_eq!(found[0].severity, expected);
-        assert!(found[0].message.contains(text), "{found:?}");
+        assert!(found[0].message.to_string().contains(text), "{found:?}");
     }
 }
 
@@ -233,7 +274,7 @@ fn usage_above_the_limit_before_a_prune_is_a_warning() {
             .unwrap();
         assert_eq!(quota.severity, Warning);
         assert!(
-            quota.message.contains("4 of 3. Backups still run if"),
+            quota.message.to_string().contains("4 of 3. Backups still run if"),
             "{found:?}"
         );
     }

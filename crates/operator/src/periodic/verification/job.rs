@@ -12,7 +12,6 @@ use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
 use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};
 use holdfast_api::{SnapshotPolicy, names, validate};
-use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::work::{Operation, VerifyTuning};
@@ -133,11 +132,12 @@ fn usable_repository(
     let repository = access::find(&ctx.cache, keys::repositories(policy).next().as_ref())?;
     access::check_namespace(&ctx.cache, &repository, &key.namespace)?;
     if !access::is_initialized(&repository) || repository.spec.suspend {
-        let message = format!(
-            "Cannot verify backups: {} is suspended or not connected. For the cause and its fix, run `{}`.",
-            repository.key,
-            Command::new("doctor").namespace(&key.namespace)
-        );
+        let state = if repository.spec.suspend {
+            "suspended. Resume it"
+        } else {
+            "not connected. Its condition Ready has the cause"
+        };
+        let message = format!("Cannot verify backups: {} is {state}.", repository.key);
         return Err(blocked(Reason::RepositoryNotReady, message));
     }
     Ok(repository)

@@ -307,7 +307,7 @@ fn doctor_reports_a_new_pvc_that_no_test_restores() {
     assert!(
         found
             .iter()
-            .any(|finding| finding.message == "No restore test covers PVC db-1."),
+            .any(|finding| finding.message.summary == "No restore test covers PVC db-1."),
         "{found:?}"
     );
 }
