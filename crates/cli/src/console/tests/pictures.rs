@@ -65,6 +65,7 @@ async fn versions_of_a_file_are_shown_with_the_changed_lines() {
             source: format!("snapshot/wiki-2026010{day}021000"),
             id: backup.id.clone(),
             started: Some(backup.started),
+            is_safety_backup: false,
             series: String::new(),
             run: String::new(),
         });
