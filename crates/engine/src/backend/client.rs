@@ -18,7 +18,7 @@ use tokio::runtime::{Builder, Runtime};
 /// The age of a failed request up to which it is sent again. A retry reuses the signature, which expires after 15 minutes.
 const RETRY_PERIOD: Duration = Duration::from_secs(10 * 60);
 
-static RUNTIME: LazyLock<io::Result<Runtime>> =
+pub(super) static RUNTIME: LazyLock<io::Result<Runtime>> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(2).enable_all().build());
 /// By their settings and credentials. A new one would parse the system's certificates, connect and obtain keys again.
 static CLIENTS: Mutex<Vec<(Option<Value>, Client)>> = Mutex::new(Vec::new());

@@ -12,6 +12,7 @@ pub(crate) mod object_lock;
 mod read_timeout;
 mod s3;
 mod service;
+pub(crate) mod web_dav;
 
 use crate::{EngineError, ErrorClass, Password};
 use holdfast_protocol::backend::BackendAccess;
@@ -24,6 +25,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, fs, io, thread};
+use tokio::task::JoinSet;
 
 type Error = Box<dyn std::error::Error>;
 
@@ -50,6 +52,8 @@ pub(crate) struct KopiaStorage {
     pub(crate) environment: Vec<(&'static str, String)>,
     /// Environment variables whose values are redacted from kopia's output.
     pub(crate) secrets: Vec<(&'static str, Password)>,
+    /// The relay that the arguments name, if any. It ends when this value is dropped.
+    _relay: JoinSet<io::Result<()>>,
 }
 
 impl Location {

@@ -114,7 +114,7 @@ impl Bucket {
             return Ok(KopiaStorage {
                 arguments,
                 environment: identity::environment(),
-                secrets: Vec::new(),
+                ..KopiaStorage::default()
             });
         };
 
@@ -125,6 +125,7 @@ impl Bucket {
             // The access key ID is not secret and may be a common word.
             environment: vec![(KEY_ID, keys.id.clone())],
             secrets,
+            ..KopiaStorage::default()
         })
     }
 

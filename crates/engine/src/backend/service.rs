@@ -1,14 +1,14 @@
 //! The network services that only the Kopia engine supports: their credentials, and kopia's arguments for them.
 
 use super::cloud::Cloud;
-use super::{KopiaStorage, MountedFiles, path_flag};
+use super::{KopiaStorage, MountedFiles, path_flag, web_dav};
 use crate::{EngineError, Password};
-use percent_encoding::percent_decode_str;
 use std::ffi::OsString;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::{fmt, fs, io};
+use tokio::task::JoinSet;
 
 /// A location on one of these services, with its credentials.
 #[derive(Debug, Clone, Default)]
@@ -24,6 +24,8 @@ pub struct Service {
     secrets: Vec<(&'static str, Password)>,
     /// The contents of files, each with the name of the flag that takes its path.
     files: Vec<(&'static str, Password)>,
+    /// The URL of a WebDAV collection, which kopia must not reach directly.
+    relayed_url: Option<String>,
 }
 
 impl Service {
@@ -121,11 +123,10 @@ impl Service {
         const USERNAME: &str = "KOPIA_WEBDAV_USERNAME";
         const PASSWORD: &str = "KOPIA_WEBDAV_PASSWORD";
 
-        // kopia percent-encodes the URL itself.
-        let decoded = percent_decode_str(url).decode_utf8_lossy();
         Ok(Self {
             description: format!("the WebDAV collection {url}"),
-            arguments: vec!["webdav".to_owned(), format!("--url={decoded}")],
+            arguments: vec!["webdav".to_owned()],
+            relayed_url: Some(url.to_owned()),
             // The username is not secret and may be a common word.
             environment: vec![(USERNAME, files.required(USERNAME)?)],
             secrets: vec![(PASSWORD, Password::new(files.required(PASSWORD)?))],
@@ -146,10 +147,16 @@ impl Service {
             arguments.push(path_flag(&format!("--{flag}="), &path));
         }
 
+        let mut relay = JoinSet::new();
+        if let Some(url) = &self.relayed_url {
+            arguments.push(format!("--url={}", web_dav::start(url, &mut relay)?).into());
+        }
+
         Ok(KopiaStorage {
             arguments,
             environment: self.environment.clone(),
             secrets: self.secrets.clone(),
+            _relay: relay,
         })
     }
 }

@@ -37,7 +37,7 @@ fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static)
 }
 
 /// Reads an HTTP request up to its body. Returns that text and the length of the body.
-fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
+pub fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
     let mut head = String::new();
     while reader.read_line(&mut head)? > 2 {}
     let length = head
@@ -48,7 +48,7 @@ fn read_head(reader: &mut impl BufRead) -> io::Result<(String, u64)> {
 }
 
 /// Reads one HTTP request, including its body.
-fn read_request(client: &TcpStream) -> io::Result<String> {
+pub fn read_request(client: &TcpStream) -> io::Result<String> {
     let mut reader = BufReader::new(client);
     let (mut request, length) = read_head(&mut reader)?;
     reader.take(length).read_to_string(&mut request)?;

@@ -308,6 +308,10 @@ pub fn s3_servers() -> Result<Vec<PathBuf>> {
 
 /// Returns the servers that the conformance tests of the storage backends start.
 pub fn storage_servers() -> Result<Vec<PathBuf>> {
+    // It cuts the listings of a directory.
+    if !available("strace") {
+        packages::install(&["strace"])?;
+    }
     Ok(vec![
         azurite()?,
         fake_gcs_server()?,

@@ -50,7 +50,7 @@ pub use self::conda::{INSTALL as INSTALL_MICROMAMBA, is_available as has_microma
 pub use self::go::is_available as has_go;
 pub use self::ip_family::IpFamily;
 use self::node::Node;
-pub use self::packages::{chromium, e2fsprogs, lua, promtool, redis, restic, sqlite, tinyproxy};
+pub use self::packages::{chromium, e2fsprogs, lua, promtool, rclone, redis, restic, sqlite, tinyproxy};
 use self::processes::Namespaces;
 pub use self::processes::{Process, link};
 use self::state::State;

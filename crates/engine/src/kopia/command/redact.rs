@@ -1,6 +1,7 @@
 //! Removes secrets from what kopia prints.
 
 use crate::Password;
+use crate::backend::web_dav;
 
 /// Shorter secrets are not redacted, because replacing them would garble the error message.
 const MIN_SECRET_BYTES: usize = 4;
@@ -20,9 +21,11 @@ pub(super) fn redact(secrets: &Secrets, text: &str) -> String {
         })
 }
 
-/// kopia's stderr without secrets, and without the carriage returns of its progress updates.
+/// kopia's stderr without secrets, and without the carriage returns of its progress updates. It has the cause of
+/// a failed WebDAV request, which kopia does not learn.
 pub(super) fn messages(secrets: &Secrets, stderr: &[u8]) -> String {
-    redact(secrets, &String::from_utf8_lossy(stderr).replace('\r', ""))
+    let text = String::from_utf8_lossy(stderr).replace('\r', "");
+    redact(secrets, &web_dav::explain(text))
 }
 
 /// Copies complete lines of kopia's stderr to the Job's log.

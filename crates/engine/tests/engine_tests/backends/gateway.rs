@@ -212,7 +212,7 @@ fn respond(mut client: &TcpStream, head: &str, body: &[u8]) -> io::Result<()> {
 }
 
 /// Handles each connection on its own thread. Disconnects are expected.
-fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static) -> SocketAddr {
+pub fn accept(handle: impl Fn(TcpStream) -> io::Result<()> + Clone + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {

@@ -1,10 +1,13 @@
 //! Runs the conformance suite, failure cases and replication on the backends that only Kopia supports, each against a
 //! real server or its emulator. Requires kopia and the servers in `PATH`: run `cargo xtask test --only backends`.
 
+mod cut_listings;
+mod cutter;
 mod direct;
 mod gateway;
 mod s3_uploads;
 mod servers;
+mod web_dav_relay;
 
 use crate::conformance::{self, Fixture, InDirectory, PASSWORD, back_up, password};
 use crate::repository_ext::RepositoryExt as _;
@@ -212,16 +215,7 @@ fn dropping_relay(port: u16, dropped: &'static [usize], large: Arc<AtomicUsize>)
 fn with_dropped_connections(dropped: &'static [usize], read: impl FnOnce(&Fixture, &dyn Repository)) {
     let server = servers::sftp();
     let large = Arc::new(AtomicUsize::new(0));
-    let mut access = (server.access)("main");
-    let BackendAccess::Sftp { port, .. } = &mut access else {
-        panic!("not an SFTP server");
-    };
-    let relay = dropping_relay(*port, dropped, Arc::clone(&large));
-    let mut keys = server.keys.clone();
-    for (_, value) in &mut keys {
-        *value = value.replace(&format!("]:{port} "), &format!("]:{relay} "));
-    }
-    *port = relay;
+    let relay = dropping_relay(server.address().port(), dropped, Arc::clone(&large));
 
     let fixture = Fixture::new();
     let mut noise = fs::File::open("/dev/urandom").unwrap().take(2 << 20);
@@ -232,7 +226,7 @@ fn with_dropped_connections(dropped: &'static [usize], read: impl FnOnce(&Fixtur
     .unwrap();
     let mut repository = server
         .kopia
-        .initialize(&server.load(&access, &keys), &password())
+        .initialize(&server.sftp_location_through(relay), &password())
         .unwrap();
     back_up(&fixture, repository.as_mut(), &["one"]);
     assert_eq!(large.load(SeqCst), 0);

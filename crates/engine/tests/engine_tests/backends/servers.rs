@@ -51,6 +51,29 @@ impl Server {
         location
     }
 
+    /// The location `main` of an SFTP server, behind a relay on this local port.
+    pub fn sftp_location_through(&self, relay: u16) -> Location {
+        let mut access = (self.access)("main");
+        let BackendAccess::Sftp { port, .. } = &mut access else {
+            panic!("not an SFTP server");
+        };
+        let mut keys = self.keys.clone();
+        for (_, value) in &mut keys {
+            *value = value.replace(&format!("]:{port} "), &format!("]:{relay} "));
+        }
+        *port = relay;
+        self.load(&access, &keys)
+    }
+
+    pub fn address(&self) -> SocketAddr {
+        self.host.address
+    }
+
+    /// Where a server of SFTP or WebDAV stores the location with this name.
+    pub fn directory(&self, name: &str) -> PathBuf {
+        self.host.path("data").join(name)
+    }
+
     /// The arguments of every kopia process so far.
     pub fn kopia_arguments(&self) -> String {
         fs::read_to_string(self.host.path("arguments")).unwrap()

@@ -31,6 +31,7 @@ pub enum Need {
     Rocksdb,
     Weed,
     Tinyproxy,
+    Rclone,
     Prometheus,
     Helm,
     Flux,
@@ -69,6 +70,7 @@ impl Need {
                 args.allows(Engine::Restic) && (any(&["restic", "apt-get"]) || micromamba()),
                 "needs restic",
             ),
+            Self::Rclone => unless(any(&["rclone", "apt-get"]), "needs rclone"),
             Self::Sqlite => unless(any(&["sqlite3"]) || can_install(), "needs sqlite3"),
             Self::Redis => unless(any(&["redis-check-rdb"]) || can_install(), "needs redis-tools"),
             Self::Postgres => unless(
@@ -128,6 +130,7 @@ impl Need {
             Self::Kopia => vec![cluster::tools::kopia()?],
             Self::Restic => vec![cluster::restic()?],
             Self::Tinyproxy => vec![cluster::tinyproxy()?],
+            Self::Rclone => vec![cluster::rclone()?],
             Self::Prometheus => vec![cluster::prometheus()?],
             Self::Flux => vec![cluster::flux(workspace)?],
             Self::Kro => vec![cluster::kro(workspace)?],
