@@ -688,9 +688,12 @@ pub struct NotRestored {
     /// Files with missing extended attributes.
     #[serde(default)]
     pub xattrs: i64,
-    /// Special files, such as devices and sockets, that were not created.
+    /// Special files, such as devices, sockets and symlinks, that were not created.
     #[serde(default)]
     pub special_files: i64,
+    /// Hard links that were written as copies, because the volume refused the link.
+    #[serde(default)]
+    pub hard_links: i64,
     /// Sample paths with their differences. The Job's log lists up to 10,000.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<String>,

@@ -358,8 +358,11 @@ pub struct Unrestored {
     pub times: u64,
     /// Extended attributes.
     pub xattrs: u64,
-    /// Devices, sockets and pipes that could not be created.
+    /// Devices, sockets, pipes and symlinks that could not be created.
     pub special_files: u64,
+    /// Hard links that were written as copies.
+    #[serde(default)]
+    pub hard_links: u64,
     /// Existing files that [`Existing::Keep`] left as they were.
     #[serde(default)]
     pub kept_files: u64,
@@ -381,11 +384,12 @@ impl Unrestored {
             times,
             xattrs,
             special_files,
+            hard_links,
             kept_files: _,
             kept_attributes: _,
             examples: _,
         } = self;
-        owners + modes + times + xattrs + special_files == 0
+        owners + modes + times + xattrs + special_files + hard_links == 0
     }
 }
 
@@ -420,6 +424,7 @@ mod tests {
                 times: u64::MAX,
                 xattrs: u64::MAX,
                 special_files: u64::MAX,
+                hard_links: u64::MAX,
                 kept_files: u64::MAX,
                 kept_attributes: u64::MAX,
                 examples: vec![example(&long, "extended attribute user.a"); EXAMPLES_LIMIT],

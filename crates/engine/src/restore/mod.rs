@@ -320,6 +320,10 @@ pub enum Attribute {
     Xattr(String),
     /// A device, socket or pipe that could not be created.
     Special,
+    /// A symlink that the filesystem cannot hold.
+    Symlink,
+    /// The file is a copy, because it could not be linked to its other names.
+    HardLink,
     /// The backup lists the name more than once, and the newest entry was restored.
     OlderEntry,
     /// The metadata of the whole backup is damaged.
@@ -336,6 +340,8 @@ impl Attribute {
             Self::Time => "modification time".to_owned(),
             Self::Xattr(name) => format!("extended attribute {name}"),
             Self::Special => "special file".to_owned(),
+            Self::Symlink => "symlink".to_owned(),
+            Self::HardLink => "hard link, written as a copy".to_owned(),
             Self::OlderEntry => "older entry with the same name".to_owned(),
             Self::Lost => "ACLs, attributes, links and special files: damaged in the backup".to_owned(),
         }

@@ -16,6 +16,7 @@ mod kopia_rules;
 mod kopia_server;
 mod kopia_source;
 mod kopia_writer;
+mod limited_storage;
 mod measure;
 mod network;
 mod repository_ext;

@@ -617,7 +617,8 @@ fn count_mismatches(all: &[Mismatch]) -> Unrestored {
             Attribute::Mode(_) => counted.modes += 1,
             Attribute::Time => counted.times += 1,
             Attribute::Xattr(_) | Attribute::Lost => counted.xattrs += 1,
-            Attribute::Special => counted.special_files += 1,
+            Attribute::Special | Attribute::Symlink => counted.special_files += 1,
+            Attribute::HardLink => counted.hard_links += 1,
             // The file itself is complete, so this is only an example and fails no strict restore.
             Attribute::OlderEntry => {}
         }

@@ -68,6 +68,7 @@ fn not_restored(not_set: &Unrestored) -> NotRestored {
         times: signed(not_set.times),
         xattrs: signed(not_set.xattrs),
         special_files: signed(not_set.special_files),
+        hard_links: signed(not_set.hard_links),
         examples: not_set.examples.clone(),
     }
 }
@@ -275,7 +276,8 @@ fn kept_caveat(not_set: &Unrestored) -> String {
 fn metadata_caveat(missing: &NotRestored) -> String {
     // The older entry of a name that the backup lists twice has an example, but no count.
     let has_other_examples = signed(missing.examples.len() as u64) > missing.times;
-    let subject = match missing.owners + missing.modes + missing.xattrs + missing.special_files {
+    let attributes = missing.owners + missing.modes + missing.xattrs + missing.hard_links;
+    let subject = match attributes + missing.special_files {
         0 if has_other_examples => "Outdated entries of the backup were".to_owned(),
         0 => return String::new(),
         1 => "1 file attribute or special file was".to_owned(),
@@ -292,6 +294,21 @@ fn metadata_caveat(missing: &NotRestored) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn message_reports_hard_links_that_became_copies() {
+        let not_set = Unrestored {
+            hard_links: 1,
+            examples: vec!["b: hard link, written as a copy".to_owned()],
+            ..Unrestored::default()
+        };
+        assert!(!not_set.is_empty());
+        let caveat = metadata_caveat(&not_restored(&not_set));
+        assert!(
+            caveat.starts_with(" 1 file attribute") && caveat.contains("written as a copy"),
+            "{caveat}"
+        );
+    }
 
     #[test]
     fn message_reports_what_was_kept() {

@@ -3,8 +3,8 @@
 use super::Writer;
 use super::file::{Contents, PendingFile, keep_if_proven};
 use crate::restore::download::{Destination, Extent};
-use crate::restore::plan::{Action, Step, Update};
-use crate::{EngineError, ErrorClass};
+use crate::restore::plan::{Action, Method, Step, Update, is_out_of_room};
+use crate::{Attribute, EngineError, ErrorClass};
 use parking_lot::{Mutex, MutexGuard};
 use rayon::prelude::*;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,13 @@ use std::{fs, io};
 
 /// A process can usually open 1,024 files.
 const MAX_OPEN_FILES: usize = 400;
+
+/// How a file is written in the place of a hard link. The plan has not checked whether the existing entry could stay.
+const COPY: Update = Update {
+    may_keep: false,
+    method: Method::Rename,
+    has_temporary: false,
+};
 
 /// A hard link, or an update of an entry that cannot be kept.
 #[derive(Serialize, Deserialize)]
@@ -104,12 +111,22 @@ impl Writer<'_> {
             group.restore()?;
         }
 
-        for PendingStep { step, .. } in &batch {
-            if let Action::Link(first) = &step.action {
-                self.link(step, first).map_err(self.failed(&step.path))?;
+        let mut copies = Vec::new();
+        for PendingStep { mut step, .. } in batch {
+            if let Action::Link(first) = &step.action
+                && !self.link(&step, first).map_err(self.failed(&step.path))?
+            {
+                self.report(&step.path, vec![Attribute::HardLink]);
+                step.action = Action::Update(COPY);
+                copies.push(step);
             }
         }
-        Ok(())
+        if copies.is_empty() {
+            return Ok(());
+        }
+        // The total has the bytes of each file once.
+        self.progress
+            .uncounted(|| self.write_batch(self.keep_unchanged(copies)?))
     }
 
     /// Sets [`Step::found`] to what the target has now.
@@ -127,12 +144,12 @@ impl Writer<'_> {
         })
     }
 
-    /// Makes the entry of `step` a hard link to the restored file at `first`.
-    fn link(&self, step: &Step, first: &Path) -> io::Result<()> {
+    /// Makes the entry of `step` a hard link to the restored file at `first`. Returns false if the filesystem refuses that.
+    fn link(&self, step: &Step, first: &Path) -> io::Result<bool> {
         let mut skipped = self.skipped.lock();
         if let Some(reason) = skipped.get(first).cloned() {
             skipped.insert(step.path.clone(), reason);
-            return Ok(());
+            return Ok(true);
         }
         drop(skipped);
 
@@ -144,15 +161,21 @@ impl Writer<'_> {
 
         let inode = original.symlink_metadata()?.ino();
         if directory.find(name)?.is_some_and(|found| found.ino() == inode) {
-            return Ok(());
+            return Ok(true);
         }
 
         let temporary = directory.child(&self.request.temporary_name(name));
-        self.request
-            .flush_if_full(|| fs::hard_link(&original, &temporary))?;
+        match self
+            .request
+            .flush_if_full(|| fs::hard_link(&original, &temporary))
+        {
+            // Filesystems refuse a link with many different errors. If the cause is another, the copy fails too.
+            Err(cause) if !is_out_of_room(&cause) => return Ok(false),
+            linked => linked?,
+        }
         let renamed = self.rename_into_place(&directory, step);
         // Renaming does nothing if both names are the same file, which the inodes of a file server may not show.
-        renamed.and(self.remove_temporary(step))
+        renamed.and(self.remove_temporary(step)).map(|()| true)
     }
 }
 

@@ -14,15 +14,20 @@ use crate::restore::target::{Handle, OWNER_READ_WRITE};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 use rustix::fs::{Mode, mknodat};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// A proven file is copied in pieces of this size.
 const PIECE_BYTES: u64 = 8 << 20;
+
+/// The errors of a filesystem without symlinks.
+const UNSUPPORTED: [Errno; 3] = [Errno::OPNOTSUPP, Errno::PERM, Errno::NOSYS];
 
 /// An entry that has to be written.
 pub(super) struct PendingFile<'a> {
@@ -326,6 +331,10 @@ impl<'a> PendingFile<'a> {
         } else if let Some(handle) = self.create_other_type()? {
             self.state.lock().has_temporary = self.update.method == Method::Rename;
             self.writer.set_metadata(path, &handle, entry)?;
+        } else if entry.info.kind == FileKind::Symlink {
+            self.writer.lacks_symlinks.store(true, Ordering::Relaxed);
+            self.writer.report(path, vec![Attribute::Symlink]);
+            return Ok(());
         } else {
             self.writer.report(path, vec![Attribute::Special]);
             return Ok(());
@@ -365,7 +374,7 @@ impl<'a> PendingFile<'a> {
         self.writer.set_metadata(path, &output.handle, entry)
     }
 
-    /// Creates a symlink or a special file. `None` if the Job or the filesystem cannot create such a special file.
+    /// Creates a symlink or a special file. `None` if the Job or the filesystem cannot create such an entry.
     fn create_other_type(&self) -> io::Result<Option<Handle>> {
         let entry = &self.step.entry;
         let directory = self.directory()?;
@@ -374,7 +383,12 @@ impl<'a> PendingFile<'a> {
         if entry.info.kind == FileKind::Symlink {
             let target = &self.state.lock().link_target;
             let create = || symlink(OsStr::from_bytes(target), directory.child(&name));
-            self.writer.request.flush_if_full(create)?;
+            match self.writer.request.flush_if_full(create) {
+                Err(cause) if UNSUPPORTED.map(Some).contains(&Errno::from_io_error(&cause)) => {
+                    return Ok(None);
+                }
+                created => created?,
+            }
         } else {
             let mode = Mode::from_raw_mode(OWNER_READ_WRITE);
             let is_created = entry.special.is_some_and(|special| {

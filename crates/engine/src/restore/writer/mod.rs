@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Implements [`super::RestorePlan::execute`].
 pub(super) fn run(
@@ -74,6 +75,7 @@ fn open<'a>(
         original_modes: Mutex::default(),
         new_directories: Mutex::default(),
         mismatches: Mutex::default(),
+        lacks_symlinks: AtomicBool::new(false),
         skipped: Mutex::default(),
     })
 }
@@ -91,6 +93,8 @@ struct Writer<'a> {
     /// The outermost directories that this attempt has created, among those that would keep their metadata had they existed.
     new_directories: Mutex<HashSet<PathBuf>>,
     mismatches: Mutex<Vec<Mismatch>>,
+    /// Whether the filesystem has refused a symlink.
+    lacks_symlinks: AtomicBool,
     /// The reason for each path that `ignoreErrors` has skipped.
     skipped: Mutex<BTreeMap<PathBuf, EngineError>>,
 }
@@ -335,8 +339,9 @@ impl Writer<'_> {
         for entry in entries {
             let found = directory.find(&entry.name).map_err(self.failed(path))?;
             let is_restored = match entry.info.kind {
-                // The result reports a special file that could not be created.
+                // The result reports a special file or a symlink that could not be created.
                 FileKind::Special => true,
+                FileKind::Symlink if self.lacks_symlinks.load(Ordering::Relaxed) => true,
                 FileKind::File(_) => found.is_some_and(|found| has_size(&found, entry)),
                 FileKind::Directory | FileKind::Symlink => found.is_some_and(|found| has_type(&found, entry)),
             };
