@@ -265,6 +265,9 @@ pub const ORIGINAL_NAME: &str = "kopiur.home-operations.com/original-name";
 /// backup of the target can be taken. On a rollback's Snapshot, the value is the ID of the snapshot that the rollback
 /// restores. On a dry run, it lists the policy of each safety backup that must fit the quota, comma-separated.
 pub const SAFETY_BACKUP: &str = "kopiur.home-operations.com/safety-backup";
+/// Annotation on a safety backup whose application still runs, and on the Job of its first reading. The rollback removes it once
+/// the application has stopped.
+pub const AWAITS_STOP: &str = "kopiur.home-operations.com/awaits-stop";
 /// Annotation on a rollback's Restore and its dry run: the `spec.repository` of the safety backup, JSON. That repository's
 /// engine determines what could be missing from that backup.
 pub const SAFETY_REPOSITORY: &str = "kopiur.home-operations.com/safety-repository";

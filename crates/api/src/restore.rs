@@ -426,6 +426,9 @@ pub struct ExpectedChanges {
     /// The volume is so full that undoing the restore needs a larger PVC.
     #[serde(default)]
     pub undo_needs_room: bool,
+    /// A safety backup of the volume may begin while the application still runs, which shortens a rollback's downtime.
+    #[serde(default)]
+    pub offers_first_reading: bool,
 }
 
 /// Phase of a Restore.

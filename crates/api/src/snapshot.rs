@@ -157,7 +157,7 @@ pub struct SnapshotStatus {
     pub hooks: Option<crate::hooks::HooksStatus>,
     /// Why the run failed.
     pub failure: Option<RunFailure>,
-    /// Retry state of a backup that met a temporary obstacle, or that needs another user.
+    /// Retry state of a backup that met a temporary obstacle, needs another user, or waits for its rollback.
     pub interrupted: Option<Interrupted>,
     /// Whether the backup is pinned in the repository, by any client. Retention never prunes a pinned
     /// backup.
@@ -410,7 +410,7 @@ pub struct JobStatus {
     pub namespace: Option<String>,
 }
 
-/// Retry state of a backup that met a temporary obstacle, or that needs another user.
+/// Retry state of a backup that met a temporary obstacle, needs another user, or waits for its rollback.
 #[skip_serializing_none]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -427,6 +427,8 @@ pub struct Interrupted {
     pub failure: Option<RunFailure>,
     /// Time after which a scheduled backup is no longer retried. The retries also end when the next backup is due.
     pub retry_until: Option<Timestamp>,
+    /// For a safety backup: the ID of what it noted while the application still ran. Empty if that proves no file unchanged.
+    pub first_reading: Option<String>,
 }
 
 impl Interrupted {

@@ -385,6 +385,15 @@ pub trait Repository: Send {
         Ok(())
     }
 
+    /// Reads the volume of a safety backup while its application still runs, and saves no backup. Returns the ID for
+    /// [`holdfast_protocol::work::FirstReading::Taken`], unless the engine or the file system allows no proof.
+    ///
+    /// # Errors
+    /// Those of [`Self::survey_and_back_up`].
+    fn read_first(&mut self, _request: &BackupRequest) -> Result<Option<String>, EngineError> {
+        Ok(None)
+    }
+
     /// Whether `snapshot` lacks files that another attempt may find. A backup deletes such a snapshot, but can be
     /// interrupted first.
     fn may_be_partial(&self, _snapshot: &SnapshotInfo) -> bool {

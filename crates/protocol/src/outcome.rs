@@ -176,6 +176,11 @@ pub enum OperationResult {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         vanished: Vec<String>,
     },
+    /// A [`crate::work::FirstReading`] has ended.
+    Read {
+        /// Absent if the volume allows no proof.
+        id: Option<String>,
+    },
     /// A backup lacked permissions that this non-root user probably has. The outcome also has an error.
     NeedsUser {
         /// The owner of an unreadable file, or [`crate::work::BackupItem::default_user`].
@@ -432,6 +437,7 @@ impl Outcome {
             | OperationResult::Bootstrapped { .. }
             | OperationResult::Probed { .. }
             | OperationResult::BackedUp { .. }
+            | OperationResult::Read { .. }
             | OperationResult::Listed { .. }
             | OperationResult::Restore(_)
             | OperationResult::Maintained { .. }

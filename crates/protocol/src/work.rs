@@ -417,6 +417,18 @@ pub struct BackupOptions {
     pub force_hash_percent: Option<u8>,
     /// Number of files read at the same time. Kopia only.
     pub parallel_reads: Option<u32>,
+    /// Only for a safety backup in a Kopia repository.
+    pub first_reading: Option<FirstReading>,
+}
+
+/// The reading of a volume before its application stops for a rollback (`docs/design/rollback.md#the-first-reading`).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FirstReading {
+    /// The Job is that reading, and saves no backup.
+    Take,
+    /// The Job need not read the files that the reading with this ID proves unchanged.
+    Taken(String),
 }
 
 /// Identity of a snapshot's source inside a repository.

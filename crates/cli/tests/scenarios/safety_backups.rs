@@ -48,6 +48,8 @@ async fn unrecorded_safety_backup_expires_unless_a_user_retained_it() {
 #[tokio::test(start_paused = true)]
 async fn safety_backup_has_the_same_options_as_the_other_backups_of_protect() {
     let env = TestEnv::protected().await;
+    // A small volume gets no first reading.
+    env.set_files("data", &[("v2", 1 << 20)]);
     env.ok("rollback wiki --yes").await;
 
     let mut options = Vec::new();

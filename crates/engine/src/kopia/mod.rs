@@ -195,6 +195,10 @@ impl Repository for Connection {
         self.check_exclusions(source, root)
     }
 
+    fn read_first(&mut self, request: &BackupRequest) -> Result<Option<String>, EngineError> {
+        self.take_first_reading(request)
+    }
+
     fn survey_and_back_up(
         &mut self,
         requests: &[BackupRequest],

@@ -1,6 +1,6 @@
 //! Proves which files of a volume a Kopia rollback need not write (`docs/design/writer.md#unchanged-files`).
 //!
-//! A safety backup reads every file and records the volume's state. While that state is the same, the safety backup describes
+//! A safety backup has the present contents of every file, and records the volume's state. While that state is the same, the safety backup describes
 //! the volume's contents, so the restore need not read them again.
 
 use crate::files::{self, Entry, Reader};
@@ -16,9 +16,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Makes a backup read every file, and records that together with the state of its source.
+/// Makes a backup read every file that its first reading does not prove unchanged, and records the state of its source.
 pub(super) fn read_every_file(request: &mut BackupRequest) {
-    request.options.force_hash_percent = Some(100);
+    // The policy or a repair has asked for every file, without exception.
+    if request.options.force_hash_percent.replace(100) == Some(100) {
+        request.options.first_reading = None;
+    }
     if let Ok(state) = volume_state(&request.read_from) {
         request.tags.insert(TAG_VOLUME_STATE.to_owned(), state);
     }
@@ -82,7 +85,7 @@ fn directory_state(root: &Path, directory: &Path) -> io::Result<DirectoryState> 
     })
 }
 
-fn hash(path: &Path, details: impl Display) -> u128 {
+pub(super) fn hash(path: &Path, details: impl Display) -> u128 {
     let digest = Sha256::digest(
         [
             path.as_os_str().as_encoded_bytes(),

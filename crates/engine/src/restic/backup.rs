@@ -393,6 +393,7 @@ fn exclusions(request: &BackupRequest) -> Result<(Excludes, LocalSourceFilterOpt
         never_compress,
         force_hash_percent: _,
         parallel_reads: _,
+        first_reading: _,
     } = &request.options;
 
     let changes_compression =

@@ -21,7 +21,7 @@ use holdfast_engine::{
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{Failure, FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
-use holdfast_protocol::work::{BackupItem, EngineKind, SourceId, short_id};
+use holdfast_protocol::work::{BackupItem, EngineKind, FirstReading, SourceId, short_id};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -45,6 +45,16 @@ pub(crate) fn run(
         journal_replay::check(&item.read_from)?;
     }
 
+    let counter = ProgressCounter::default();
+    repository.track_backups(counter.clone());
+    if let [item] = items
+        && item.options.first_reading == Some(FirstReading::Take)
+    {
+        let request = build_request(cluster, item)?;
+        let id = with_progress(&counter, client, || repository.read_first(&request))?;
+        return Ok(OperationResult::Read { id });
+    }
+
     let before = match common_source(items) {
         Some(source) => repository.list_before_backup(source, items[0].known.as_ref())?,
         None => repository.list()?,
@@ -63,8 +73,6 @@ pub(crate) fn run(
         }
     }
 
-    let counter = ProgressCounter::default();
-    repository.track_backups(counter.clone());
     let prepare = |request: &mut BackupRequest, survey: Survey, _: Option<&SnapshotInfo>| {
         counter.add_total(survey.bytes);
         record_survey(request, survey);

@@ -174,6 +174,7 @@ fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<Stri
         | OperationResult::Bootstrapped { .. }
         | OperationResult::Probed { .. }
         | OperationResult::BackedUp { .. }
+        | OperationResult::Read { .. }
         | OperationResult::Listed { .. }
         | OperationResult::Restore(_)
         | OperationResult::Maintained { .. }

@@ -2,7 +2,7 @@
 
 use super::decide::BackupStep;
 use super::observe::BackupInputs;
-use super::{hooks, overlap, progress, protection, provenance, safety};
+use super::{first_reading, hooks, overlap, progress, protection, provenance, safety};
 use crate::cache::Dirty;
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
@@ -14,7 +14,7 @@ use crate::jobs::pod::privileged;
 use crate::jobs::{
     self, BackupVolume, Blocked, Mover, MoverJob, Owner, Progress, StartError, backup, job_name,
 };
-use crate::repository_state::prune::missing_deletion_policy;
+use crate::repository_state::prune::{self, missing_deletion_policy};
 use crate::repository_state::snapshot_status::{update, update_conditions};
 use crate::repository_state::{backups, damage, long_backups};
 use holdfast_api::conditions::{
@@ -182,6 +182,8 @@ pub async fn apply(
         BackupStep::GiveUp(until) => {
             backup::give_up(ctx, view, &format!("its time for retries ended at {until}"), now).await?;
         }
+        BackupStep::EndFirstReading(job) => first_reading::record(ctx, view, job.as_deref(), now).await?,
+        BackupStep::Abandon => prune::delete(ctx, view, prune::BY_FAILED_HISTORY, None).await?,
         BackupStep::DeleteJob(job) => next = delete_job(ctx, &job).await?,
     }
 
@@ -492,7 +494,10 @@ async fn describe_job(
         tags: spec.tags.clone().into_iter().chain(own_tags).collect(),
         description: spec.description.clone(),
         options: if metadata.safety {
-            without_exclusions(backup_options(policy))
+            BackupOptions {
+                first_reading: first_reading::option(view),
+                ..without_exclusions(backup_options(policy))
+            }
         } else {
             backup_options(policy)
         },
@@ -514,6 +519,9 @@ async fn describe_job(
     }
 
     mover.is_rollback = view.label(names::ROLLBACK).is_some();
+    if first_reading::awaits_stop(view) {
+        mover.annotate(names::AWAITS_STOP, true);
+    }
     mover.project_credentials = inputs.project_credentials;
     mover.annotate(
         names::BACKUP_REPOSITORY_ID,
@@ -772,6 +780,7 @@ fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {
         compressor,
         parallel_reads: max_parallel_file_reads,
         force_hash_percent,
+        first_reading: None,
         never_compress: never_compress
             .iter()
             .map(|end| source_options::extension(end).to_owned())

@@ -1,7 +1,9 @@
 //! Chooses the next step of a Snapshot's backup. Performs no I/O.
 
+use super::first_reading;
 use super::observe::{BackupFacts, BackupInputs};
 use crate::cache::views::{JobState, SnapshotView};
+use crate::jobs::backup::needed_user;
 use crate::jobs::{Blocked, MoverJob};
 use holdfast_api::conditions;
 use holdfast_api::one_time::Start;
@@ -37,6 +39,10 @@ pub enum BackupStep {
     DeleteJob(Box<MoverJob>),
     /// Fail a scheduled backup whose retries ended at this time.
     GiveUp(Timestamp),
+    /// End a safety backup's first reading, with the result of this Job or without any.
+    EndFirstReading(Option<Box<MoverJob>>),
+    /// Delete a safety backup whose rollback has never stopped the application.
+    Abandon,
 }
 
 /// Time allowed for the creator of a Snapshot to write its initial status.
@@ -116,8 +122,20 @@ fn while_unfinished(facts: &BackupFacts, now: Timestamp) -> BackupStep {
         {
             return BackupStep::DeleteJob(job);
         }
+        let is_reading = first_reading::is_job(&job.job);
         return match job.state {
+            // The rollback has stopped waiting for this reading.
+            JobState::Waiting | JobState::Active
+                if is_reading && !first_reading::awaits_stop(&facts.view) =>
+            {
+                BackupStep::EndFirstReading(Some(job))
+            }
             JobState::Waiting | JobState::Active => BackupStep::Running(job),
+            JobState::Succeeded | JobState::Failed
+                if is_reading && needed_user(&facts.view, &job.output).is_none() =>
+            {
+                BackupStep::EndFirstReading(Some(job))
+            }
             JobState::Succeeded | JobState::Failed => BackupStep::Record(job),
         };
     }
@@ -127,6 +145,9 @@ fn while_unfinished(facts: &BackupFacts, now: Timestamp) -> BackupStep {
     }
 
     match &facts.run {
+        Some(Ok(inputs)) if first_reading::awaits_stop(&facts.view) && !first_reading::helps(inputs) => {
+            BackupStep::EndFirstReading(None)
+        }
         Some(Ok(inputs)) => BackupStep::Start(inputs.clone()),
         Some(Err(blocked)) => BackupStep::Blocked(blocked.clone()),
         None => BackupStep::Wait(SignedDuration::from_secs(1)),
@@ -139,6 +160,14 @@ pub fn before_retry(view: &SnapshotView, now: Timestamp) -> Option<BackupStep> {
         && until <= now
     {
         return Some(BackupStep::GiveUp(until));
+    }
+
+    if let Some(until) = first_reading::waits_until(view) {
+        return Some(if now < until {
+            BackupStep::Wait(until.duration_since(now))
+        } else {
+            BackupStep::Abandon
+        });
     }
 
     let next = view.interrupted()?.next_attempt_at;

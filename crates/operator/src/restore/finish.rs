@@ -95,6 +95,8 @@ fn expected_changes(changes: &protocol::ExpectedChanges) -> ExpectedChanges {
         deleted_examples: changes.deleted_examples.clone(),
         replaced_files: signed(changes.replaced_files),
         undo_needs_room: changes.undo_needs_room,
+        // Reading a smaller volume takes less time than starting another pod.
+        offers_first_reading: changes.current_bytes >= 64 << 20,
     }
 }
 

@@ -14,7 +14,7 @@ use holdfast_protocol::outcome::{FailureClass, Outcome};
 use holdfast_protocol::restore::{
     DELETED_EXAMPLES_LIMIT, Existing, ExpectedChanges, RestoreItem, SnapshotQuery,
 };
-use holdfast_protocol::work::{BackupItem, MoverJobSpec, Operation, SourceId, short_id};
+use holdfast_protocol::work::{BackupItem, FirstReading, MoverJobSpec, Operation, SourceId, short_id};
 use holdfast_runtime::results::Results;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -42,6 +42,8 @@ pub enum Op {
     Connect,
     List,
     Backup,
+    /// The first reading of a safety backup.
+    Read,
     Lookup,
     /// The dry run of a restore.
     Check,
@@ -61,6 +63,9 @@ impl Op {
         match operation {
             Operation::Bootstrap { .. } | Operation::Probe => Self::Connect,
             Operation::List { .. } => Self::List,
+            Operation::Backup { items } if items[0].options.first_reading == Some(FirstReading::Take) => {
+                Self::Read
+            }
             Operation::Backup { .. } => Self::Backup,
             Operation::Resolve { .. } => Self::Lookup,
             Operation::Restore { item } if item.dry_run => Self::Check,
@@ -236,6 +241,7 @@ impl Mover<'_> {
             Operation::Probe => success("probed", json!({ "fingerprint": "f" })),
             Operation::List { .. } if matches!(self.fault, Some(Fault::EmptyListing)) => self.list(&[]),
             Operation::List { .. } => self.list(backups),
+            reading if Op::of(reading) == Op::Read => success("read", json!({ "id": "notes" })),
             Operation::Backup { items } => self.back_up(backups, &items[0]),
             Operation::Resolve { wanted } => self.look_up(backups, wanted),
             Operation::Restore { item } => self.restore(backups, item),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::leftovers::Leftovers;
 use super::lock::{Lock, Superseded};
 use super::plan::VolumePlan;
-use super::{conflicts, effects, gitops};
+use super::{conflicts, effects, first_reading, gitops};
 use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots;
 use crate::client::connect::{Connection, scoped};
@@ -160,7 +160,9 @@ impl<'a> Rollback<'a> {
         self.cancel_restores(waiting).await?;
         self.stop().await?;
         self.cancel_restores(writing).await?;
-        self.cancel_safety_backups(&self.leftovers.safety_backups).await;
+        let planned = safety_backups(self.plans);
+        let earlier = self.leftovers.safety_backups.iter();
+        cancel_safety_backups(self.connection, earlier.filter(|name| !planned.contains(name))).await;
 
         // The watch must not be dropped during a request, which could stop a workload after it has been started.
         let scaling = Mutex::new(());
@@ -272,7 +274,7 @@ impl<'a> Rollback<'a> {
         self.lock.renew().await?;
         let mut created = Vec::new();
         for snapshot in self.plans.iter().flat_map(|plan| &plan.safety_backup) {
-            created.push(runs::create(self.connection, snapshot, RequestMode::Persist).await?);
+            created.push(first_reading::resume_or_create(self.connection, snapshot).await?);
         }
 
         let mut finished = Vec::new();
@@ -289,18 +291,6 @@ impl<'a> Rollback<'a> {
             finished.push(snapshot);
         }
         Ok(finished)
-    }
-
-    /// An unfinished safety backup would copy the volume later, while it is restored or used. No command offers such a
-    /// backup as an undo, so errors are ignored.
-    async fn cancel_safety_backups(&self, names: &[String]) {
-        for name in names {
-            if let Ok(Some(snapshot)) = objects::find::<Snapshot>(self.connection, name).await
-                && snapshot.outcome().is_none()
-            {
-                let _ = objects::delete::<Snapshot>(self.connection, name).await;
-            }
-        }
     }
 
     async fn cancel_restores(&self, restores: Vec<&Restore>) -> Result<()> {
@@ -407,13 +397,7 @@ impl<'a> Rollback<'a> {
             }
         };
 
-        let planned: Vec<_> = self
-            .plans
-            .iter()
-            .flat_map(|plan| &plan.safety_backup)
-            .map(|snapshot| snapshot.name_any())
-            .collect();
-        self.cancel_safety_backups(&planned).await;
+        cancel_safety_backups(self.connection, &safety_backups(self.plans)).await;
 
         if is_written {
             return Ok(format!(
@@ -539,6 +523,24 @@ impl<'a> Rollback<'a> {
         };
         transcript::update(|transcript| transcript.undo_snapshot = preferred.map(|backup| backup.name_any()));
         text
+    }
+}
+
+/// The names of the planned safety backups.
+pub fn safety_backups(plans: &[VolumePlan]) -> Vec<String> {
+    let planned = plans.iter().flat_map(|plan| &plan.safety_backup);
+    planned.map(|snapshot| snapshot.name_any()).collect()
+}
+
+/// An unfinished safety backup would copy the volume later, while it is restored or used. No command offers such a
+/// backup as an undo, so errors are ignored.
+pub async fn cancel_safety_backups(connection: &Connection, names: impl IntoIterator<Item = &String>) {
+    for name in names {
+        if let Ok(Some(snapshot)) = objects::find::<Snapshot>(connection, name).await
+            && snapshot.outcome().is_none()
+        {
+            let _ = objects::delete::<Snapshot>(connection, name).await;
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 mod conflicts;
 mod effects;
 mod execute;
+mod first_reading;
 mod gitops;
 mod leftovers;
 pub mod lock;
@@ -226,16 +227,24 @@ impl Planned<'_> {
     }
 
     async fn run_locked(&self) -> Result<String> {
-        let rollback = Rollback::prepare(
-            self.connection,
-            &self.lock,
-            &self.run,
-            &self.plans,
-            &self.workloads,
-            self.deadline,
-        )
-        .await?;
-        Ok(rollback.run().await? + &self.rest.report())
+        let Self {
+            connection,
+            lock,
+            run,
+            plans,
+            workloads,
+            deadline,
+            ..
+        } = self;
+        let prepare = async {
+            first_reading::run(connection, plans, workloads, *deadline).await?;
+            Rollback::prepare(connection, lock, run, plans, workloads, *deadline).await
+        };
+        let prepared = Box::pin(prepare).await;
+        if prepared.is_err() {
+            execute::cancel_safety_backups(connection, &execute::safety_backups(plans)).await;
+        }
+        Ok(prepared?.run().await? + &self.rest.report())
     }
 
     /// Prints what the rollback will do.

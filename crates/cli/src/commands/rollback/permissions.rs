@@ -37,12 +37,23 @@ const SNAPSHOTS: Rule = Rule {
 
 /// Fails with the first permission on Holdfast's kinds or on Leases that the user lacks.
 pub async fn check_rbac(connection: &Connection, options: &Options<'_>) -> Result<()> {
-    let namespace = &connection.namespace;
     let mut needed = vec![RESTORES, LEASES];
     if !options.no_safety_backup {
         needed.push(SNAPSHOTS);
     }
+    require(connection, needed).await
+}
 
+/// Whether the user may resume and cancel a safety backup that has begun before the stop.
+pub async fn allow_first_reading(connection: &Connection) -> bool {
+    let verbs = &["patch", "delete"];
+    require(connection, vec![Rule { verbs, ..SNAPSHOTS }])
+        .await
+        .is_ok()
+}
+
+async fn require(connection: &Connection, needed: Vec<Rule>) -> Result<()> {
+    let namespace = &connection.namespace;
     let mut permissions = Vec::new();
     for Rule { group, plural, verbs } in needed {
         for &verb in verbs {

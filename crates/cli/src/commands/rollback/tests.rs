@@ -1,5 +1,6 @@
 //! Runs `rollback` together with the operator.
 
+mod first_reading;
 mod scale_up;
 
 use holdfast_api::names;

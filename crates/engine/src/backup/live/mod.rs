@@ -23,7 +23,7 @@ pub(crate) use patch::{Patch, Slot};
 pub(crate) use surveyed::{Surveyed, TICK};
 
 use super::databases::{self, Watch};
-use super::survey::display;
+use super::survey::{Survey, display};
 use super::{Prepared, changes, read_error};
 use crate::restore::Handle;
 use crate::threads::Threads;
@@ -186,6 +186,13 @@ fn database_kind(root: &Path, surveyed: &Surveyed, watch: &Watch<'_>) -> Option<
         Kind::Git | Kind::Rest => None,
     });
     kinds.min()
+}
+
+/// The directories and files of the volume's databases.
+pub(crate) fn databases(root: &Path, survey: &Survey) -> BTreeSet<PathBuf> {
+    let parts = parts::recognize(root, &survey.surveyed.markers, &Watch::start(&survey.paged_files));
+    let databases = parts.into_iter().filter(|(_, kind)| kind.is_database());
+    databases.map(|(path, _)| path).collect()
 }
 
 /// Whether the request reads a CSI snapshot or clone, which nothing changes.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `volume`, `omissions` | List and survey the entries |
 //! | `tree`, `amend` | Read the changed files, and then those that have changed meanwhile |
+//! | `first_reading` | Spares a safety backup the files that were read before the application stopped |
 //! | `stored` | Builds the listings and the metadata |
 //! | `chunker`, `objects` | Turn bytes into chunks, and save checkpoints |
 //! | `manifests` | Describes the result |
@@ -11,6 +12,7 @@
 
 mod amend;
 mod chunker;
+mod first_reading;
 mod manifests;
 mod objects;
 mod omissions;
@@ -36,6 +38,7 @@ use crate::{
     BackupOptions, BackupRequest, EngineError, ErrorClass, Location, ProgressCounter, SnapshotInfo, SourceId,
     TAG_METADATA, TAG_OMITTED,
 };
+use first_reading::Proof;
 use holdfast_core::restore::system_directory_rules;
 use holdfast_kopia_format::{NewManifest, ObjectId, Writer};
 use holdfast_protocol::metadata::BackupMetadata;
@@ -193,6 +196,7 @@ impl Backup<'_> {
             .filter(|_| percent < 100);
         connection.with_store(&before.source, self.policy, |store| {
             let objects = Objects::new(store, self.policy, &self.manifests);
+            let proof = Proof::of(&request, &objects);
             let contents = self.until_confirmed(store, |earlier, progress| {
                 let tree = Tree {
                     volume: &volume,
@@ -200,6 +204,7 @@ impl Backup<'_> {
                     progress,
                     reread_percent: if earlier.is_some() { 0 } else { percent },
                     stale: &prepared.stale.files,
+                    proof: &proof,
                     is_live: !live::is_copy(&request),
                     found: tree::Found::default(),
                 };

@@ -1,5 +1,6 @@
 //! Stores the directories of a [`Volume`] from the bottom up, and reads the files that differ from the parent's.
 
+use super::first_reading::Proof;
 use super::manifests::FileCounts;
 use super::objects::{DATA, Failure, Objects};
 use super::stored::{Outcome, Stored};
@@ -42,6 +43,7 @@ pub(super) struct Tree<'a> {
     pub(super) reread_percent: u8,
     /// See [`crate::backup::stale::Stale::files`].
     pub(super) stale: &'a HashSet<PathBuf>,
+    pub(super) proof: &'a Proof,
     pub(super) is_live: bool,
     pub(super) found: Found,
 }
@@ -202,7 +204,7 @@ impl Tree<'_> {
             return Ok(Outcome::File(status, object, record));
         }
         if kind == FileType::RegularFile {
-            return self.file(handle, name);
+            return self.file(handle, directory, name);
         }
 
         let target = match handle.child(name).read_link() {
@@ -232,13 +234,27 @@ impl Tree<'_> {
     }
 
     /// Reads a file. Its entry and its record come from the open file, so they cannot be those of one that had its name.
-    fn file(&self, directory: &Handle, name: &OsStr) -> Result<Outcome, Failure> {
-        let file = volume::open_file(directory, name)?;
+    fn file(&self, handle: &Handle, directory: &Directory, name: &OsStr) -> Result<Outcome, Failure> {
+        let file = volume::open_file(handle, name)?;
         let found = file.metadata()?;
         if !found.is_file() {
             return Err(replaced());
         }
-        let outcome = self.read_file(name, &file, &found, attributes::read_own_of(&file))?;
+
+        let (path, attributes) = (directory.path.join(name), attributes::read_own_of(&file));
+        if let Some(object) = self.proof.find(self.volume, &path, &found)
+            && self.objects.reuse(&object)?
+        {
+            self.found.reused.fetch_add(1, Ordering::Relaxed);
+            self.progress.add(found.len());
+            let record = Record::new(&found, self.volume.device, attributes);
+            return Ok(Outcome::File(Status::of(&found), object, record));
+        }
+
+        let outcome = self.read_file(name, &file, &found, attributes)?;
+        if let Outcome::File(_, object, _) = outcome {
+            self.proof.note(self.volume, &path, &found, object);
+        }
         self.found.read.fetch_add(1, Ordering::Relaxed);
         Ok(outcome)
     }

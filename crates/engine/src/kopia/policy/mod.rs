@@ -214,6 +214,7 @@ impl Policy {
             // The safeguards against stale contents change it later.
             force_hash_percent: _,
             parallel_reads,
+            first_reading: _,
         } = options;
         let Policies {
             own, above, general, ..

@@ -488,7 +488,7 @@ fn set_failed(
 }
 
 /// The user that the Job asks for, unless the backup has already changed its user.
-fn needed_user(view: &SnapshotView, output: &Output) -> Option<RecordedUser> {
+pub fn needed_user(view: &SnapshotView, output: &Output) -> Option<RecordedUser> {
     let OperationResult::NeedsUser { uid, gid } = &output.outcome().ok()?.result else {
         return None;
     };
@@ -550,6 +550,7 @@ async fn next_attempt(
             user: Some(user),
             failure: previous.and_then(|run| run.failure.clone()),
             retry_until: previous.and_then(|run| run.retry_until),
+            first_reading: previous.and_then(|run| run.first_reading.clone()),
         })));
     }
 
@@ -592,6 +593,7 @@ async fn next_attempt(
                 stderr_tail: output.log_tail(),
             }),
             retry_until: retry.until,
+            first_reading: previous.and_then(|run| run.first_reading.clone()),
         })
     }))
 }

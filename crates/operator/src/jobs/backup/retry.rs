@@ -182,6 +182,7 @@ mod tests {
                 user: None,
                 failure: None,
                 retry_until: retry.until,
+                first_reading: None,
             });
         }
     }

@@ -69,6 +69,8 @@ pub struct Limits {
     rollback_requests_restic: f64,
     /// The downtime of a rollback of one small file, relative to a download of the whole volume.
     rollback_downtime_ratio: f64,
+    /// The factor by which the downtime of a Kopia rollback of one file may grow with ten times the bytes.
+    rollback_tenfold_growth: f64,
     /// The downtime of a Kopia rollback, relative to the same rollback with Restic.
     rollback_kopia_to_restic_ratio: f64,
     /// The download of a Restic restore Job after one change in a large file, in percent of the file's size.
@@ -166,13 +168,16 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         everyday::shared_repository(&fixtures.on_s3(kopia)?, runs, limits)
     });
 
-    // Each of these parts runs both engines on one cluster.
+    // Each of these parts has a cluster of its own.
     let runtime = tokio::runtime::Runtime::new()?;
     part("rollback-one-file", &|| {
         runtime.block_on(Box::pin(rollback::one_file(&fixtures, limits)))
     });
     part("rollback-deep-tree", &|| {
         runtime.block_on(Box::pin(rollback::deep_tree(&fixtures, limits)))
+    });
+    part("rollback-growth", &|| {
+        runtime.block_on(Box::pin(rollback::growth(&fixtures, limits)))
     });
     part("downtime", &|| {
         runtime.block_on(Box::pin(rollback::slow_link(&fixtures, limits)))

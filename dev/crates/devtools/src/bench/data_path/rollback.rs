@@ -12,6 +12,7 @@ use crate::bench::report::{Goal, Report};
 const MEBIBYTES: u32 = 2048;
 /// 100 Mbit/s.
 const BYTES_PER_SECOND: f64 = 12.5e6;
+const CHECKSUMS: &str = "find [0-9]* -type f | xargs md5sum > checksums";
 
 /// Rolls back one changed file. The traffic is that of the whole command: its dry run, safety backup and restore.
 pub(super) async fn one_file(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
@@ -84,6 +85,45 @@ pub(super) async fn slow_link(fixtures: &Fixtures<'_>, limits: &Limits) -> Resul
     Ok(report)
 }
 
+/// Rolls back one changed file of 40 with Kopia, at 200 MiB and at ten times that.
+pub(super) async fn growth(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
+    // What the kubelet does for `fsGroup` when a pod starts. It does not apply that to the local cluster's volumes.
+    const FS_GROUP: &str = "chown -R :2000 . && chmod -R g+rw .";
+    let cluster = Cluster::start(fixtures).await?;
+    let application = protect(&cluster, EngineKind::Kopia, &fill_script(1, 1, 1)).await?;
+
+    let mut report = Report::default();
+    let mut smaller = Vec::new();
+    for mebibytes in [5, 50] {
+        let fill = fill_script(40, mebibytes << 20, 1);
+        application
+            .exec(&format!("{fill}; {CHECKSUMS}; {FS_GROUP}"))
+            .await?;
+        application.run(&format!("kubectl holdfast backup {APP}")).await?;
+
+        let restart = format!("{CHANGE_ONE_FILE}; {FS_GROUP}");
+        let changes = [("one file", CHANGE_ONE_FILE), ("after fsGroup", &restart)];
+        let runs = changes.iter().cycle().take(changes.len() * fixtures.harness.runs);
+        for (number, (name, change)) in runs.enumerate() {
+            let seconds = roll_back(&application, change).await?;
+            report.sample(
+                format!("Downtime at {} MiB: {name}", 40 * mebibytes),
+                "s",
+                seconds,
+            );
+            match smaller.get(number) {
+                None => smaller.push(seconds),
+                Some(baseline) => {
+                    report
+                        .sample(format!("Growth: {name}"), "x", seconds / baseline)
+                        .goal(Goal::MedianAtMost(limits.rollback_tenfold_growth));
+                }
+            }
+        }
+    }
+    Ok(report)
+}
+
 /// Two applications that differ only in their engine.
 struct BothEngines<'a> {
     kopia: Application<'a>,
@@ -114,8 +154,7 @@ impl<'a> BothEngines<'a> {
 
 /// Backs up an application with the files of the script `fill`, and their checksums.
 async fn protect<'a>(cluster: &'a Cluster<'_>, engine: EngineKind, fill: &str) -> Result<Application<'a>> {
-    let fill = format!("{fill}; find [0-9]* -type f | xargs md5sum > checksums");
-    cluster.protect(engine, &fill).await
+    cluster.protect(engine, &format!("{fill}; {CHECKSUMS}")).await
 }
 
 /// Runs the script `change`, resets the proxy's counters and rolls back. Returns the downtime in seconds. Fails if the

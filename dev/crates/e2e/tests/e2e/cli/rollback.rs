@@ -1,5 +1,6 @@
 //! Tests `rollback` and `restore` on the volumes of a running Deployment.
 
+mod first_reading;
 mod lost_disk;
 mod renamed_pvc;
 mod scale_up;
