@@ -3,7 +3,7 @@
 
 use crate::failure::{Failed, operation_failed};
 use crate::marker::Marker;
-use holdfast_engine::is_in_system_directory;
+use holdfast_engine::backup::system_entries::first_data;
 use holdfast_engine::kopia::Cache;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{MoverJobSpec, Operation};
@@ -49,8 +49,8 @@ pub(crate) fn check(spec: &MoverJobSpec, cache: &Path) -> Result<(), Failed> {
 fn has_foreign_files(root: &Path, is_own: fn(&OsStr) -> bool) -> bool {
     match fs::read_dir(root) {
         Ok(entries) => {
-            let mut names = entries.flatten().map(|entry| entry.file_name());
-            names.any(|name| !is_in_system_directory(&name) && !is_own(&name))
+            let names = entries.flatten().map(|entry| entry.file_name());
+            first_data(root, names.filter(|name| !is_own(name))).is_some()
         }
         // Provisioners create directories as root, so this one is an application's.
         Err(cause) => {

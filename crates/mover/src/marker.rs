@@ -8,9 +8,8 @@
 use crate::failure::{Failed, operation_failed};
 use crate::log::log;
 use crate::permissions::access;
-use holdfast_engine::{
-    EngineError, ErrorClass, MARKER_PREFIX, is_in_system_directory, is_marker, is_out_of_room,
-};
+use holdfast_engine::backup::system_entries::SystemEntries;
+use holdfast_engine::{EngineError, ErrorClass, MARKER_PREFIX, is_marker, is_out_of_room};
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::restore::RestoreItem;
 use rustix::fs::{Mode, OFlags};
@@ -129,6 +128,7 @@ struct Location {
 /// directory that has another owner than the root, which is where the application's files begin.
 fn locations(root: &Path) -> impl Iterator<Item = Location> {
     let root_owner = owner(root);
+    let system = SystemEntries::of(root);
     let mut pending = VecDeque::from([PathBuf::new()]);
 
     std::iter::from_fn(move || {
@@ -142,9 +142,7 @@ fn locations(root: &Path) -> impl Iterator<Item = Location> {
             let name = entry.file_name();
             if is_marker(&name) {
                 markers.push(name);
-            } else if descends
-                && !is_in_system_directory(&name)
-                && entry.file_type().is_ok_and(|kind| kind.is_dir())
+            } else if descends && !system.contains(&name) && entry.file_type().is_ok_and(|kind| kind.is_dir())
             {
                 pending.push_back(directory.join(name));
             }

@@ -14,6 +14,7 @@ pub(crate) mod sparse;
 pub(crate) mod stale;
 pub(crate) mod stored;
 pub mod survey;
+pub mod system_entries;
 
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
 use stale::Risk;

@@ -43,8 +43,9 @@ pub(crate) fn is_gone(root: &Path) -> bool {
         return true;
     };
 
+    let system = super::system_entries::SystemEntries::of(root);
     let mut names = entries.map_while(Result::ok).map(|entry| entry.file_name());
-    names.all(|name| crate::is_in_system_directory(Path::new(&name)))
+    names.all(|name| system.contains(name))
 }
 
 /// The error for a volume that [`is_gone`] before all of its files were read.

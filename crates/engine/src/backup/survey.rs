@@ -8,6 +8,7 @@ use crate::backup::live::Surveyed;
 use crate::backup::sample::Candidates;
 use crate::backup::savings::Savings;
 use crate::backup::stale::Risk;
+use crate::backup::system_entries::SystemEntries;
 use crate::{BackupOptions, BackupRequest, SnapshotInfo};
 use holdfast_core::restore::system_directory_rules;
 use holdfast_protocol::metadata::{BackupUser, OWNERS_LIMIT};
@@ -113,6 +114,7 @@ impl Survey {
             // rustic reads `[^` as a negation, and kopia does not. Surveying too much is safer.
             EngineKind::Restic => ignore.retain(|rule| !rule.contains("[^")),
         }
+        ignore.extend(SystemEntries::of(root).rules());
         let root = Directory::root(root, &ignore);
         let skips_caches = options.ignore_cache_dirs == Some(true);
 

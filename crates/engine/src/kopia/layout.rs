@@ -3,8 +3,9 @@
 //! kopia would create a repository among unrelated files, create a missing directory, and retry for minutes
 //! on a path that is a file. Creation is allowed only in an empty directory or over an interrupted creation.
 
+use crate::backup::system_entries::{is_system_name, system_names};
 use crate::error::NOT_EMPTY_ADVICE;
-use crate::{EngineError, ErrorClass, Location, SYSTEM_DIRECTORIES};
+use crate::{EngineError, ErrorClass, Location};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -59,10 +60,7 @@ fn classify(root: &Path) -> io::Result<Contents> {
             } else {
                 not_directory = Some(name);
             }
-        } else if !SYSTEM_DIRECTORIES.contains(&name.as_str())
-            && !unfinished
-            && !name.starts_with(&format!("{FORMAT}.tmp"))
-        {
+        } else if !is_system_name(&name) && !unfinished && !name.starts_with(&format!("{FORMAT}.tmp")) {
             foreign = Some(name);
         }
     }
@@ -110,9 +108,7 @@ pub(super) fn listings(at: &Location) -> Vec<Option<&'static str>> {
     ];
 
     match at.directory() {
-        Some(root) if SYSTEM_DIRECTORIES.iter().any(|name| root.join(name).exists()) => {
-            KINDS.map(Some).into()
-        }
+        Some(root) if system_names().any(|name| root.join(name).exists()) => KINDS.map(Some).into(),
         Some(_) | None => vec![None],
     }
 }

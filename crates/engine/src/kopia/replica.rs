@@ -11,7 +11,8 @@ use super::foreign_objects::is_kopia_blob;
 use super::probe::Probed;
 use super::snapshots::IDS_PER_CALL;
 use super::{Connection, Kopia, format_blob, layout, output};
-use crate::{EngineError, ErrorClass, Listing, Location, Repository, SYSTEM_DIRECTORIES};
+use crate::backup::system_entries::is_system_name;
+use crate::{EngineError, ErrorClass, Listing, Location, Repository};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -277,9 +278,7 @@ fn foreign_entry(root: &Path, has_repository: bool) -> io::Result<Option<String>
     for entry in fs::read_dir(root)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let is_ignored = SYSTEM_DIRECTORIES.contains(&name.as_str())
-            || name.starts_with(".shards")
-            || name.contains(".f.tmp");
+        let is_ignored = is_system_name(&name) || name.starts_with(".shards") || name.contains(".f.tmp");
         let holds_blobs = if entry.file_type()?.is_dir() {
             name.len() <= MAX_SHARD_NAME_BYTES
         } else {

@@ -3,11 +3,11 @@
 //! A safety backup has the present contents of every file, and records the volume's state. While that state is the same, the safety backup describes
 //! the volume's contents, so the restore need not read them again.
 
+use crate::backup::system_entries::SystemEntries;
 use crate::files::{self, Entry, Reader};
 use crate::source::ProvenFiles;
 use crate::{
-    BackupRequest, EarlierAttempt, EngineError, RestoreOptions, TAG_VOLUME_STATE, is_in_system_directory,
-    is_marker, whole_seconds,
+    BackupRequest, EarlierAttempt, EngineError, RestoreOptions, TAG_VOLUME_STATE, is_marker, whole_seconds,
 };
 use rayon::prelude::*;
 use sha2::{Digest as _, Sha256};
@@ -31,13 +31,14 @@ pub(super) fn read_every_file(request: &mut BackupRequest) {
 /// with every change and which no process can set.
 fn volume_state(root: &Path) -> io::Result<String> {
     let mut state = 0;
+    let system = SystemEntries::of(root);
 
     // One level at a time, because recursion could overflow the stack.
     let mut level = vec![PathBuf::new()];
     while !level.is_empty() {
         let scanned: io::Result<Vec<_>> = level
             .par_drain(..)
-            .map(|path| directory_state(root, &path))
+            .map(|path| directory_state(root, &path, &system))
             .collect();
         for directory in scanned? {
             state ^= directory.hash;
@@ -55,14 +56,14 @@ struct DirectoryState {
     subdirectories: Vec<PathBuf>,
 }
 
-fn directory_state(root: &Path, directory: &Path) -> io::Result<DirectoryState> {
+fn directory_state(root: &Path, directory: &Path, system: &SystemEntries) -> io::Result<DirectoryState> {
     let mut state = 0;
     let mut subdirectories = Vec::new();
 
     for entry in fs::read_dir(root.join(directory))? {
         let entry = entry?;
         let path = directory.join(entry.file_name());
-        if is_in_system_directory(&path) {
+        if system.contains(&path) {
             continue;
         }
 
@@ -122,11 +123,12 @@ pub(super) fn proven_files(
         return Ok(proven);
     }
 
+    let system = SystemEntries::of(to);
     let mut has_marker = false;
     files::walk(source, safety, &mut |path, entry| {
         has_marker |= is_marker(path);
         // The volume's state does not cover the system directories.
-        if has_marker || is_in_system_directory(path) {
+        if has_marker || system.contains(path) {
             return false;
         }
 

@@ -11,6 +11,7 @@ use super::{Connection, hex, node};
 use crate::backup::live::{self, Findings, Patch, Walk};
 use crate::backup::stale::Risk;
 use crate::backup::survey::{Prepare, Survey};
+use crate::backup::system_entries::SystemEntries;
 use crate::backup::{Prepared, read_error, request};
 use crate::{
     BackupOptions, BackupRequest, EngineError, ErrorClass, ProgressCounter, Repository as _, SnapshotInfo,
@@ -406,9 +407,11 @@ fn exclusions(request: &BackupRequest) -> Result<(Excludes, LocalSourceFilterOpt
     }
 
     let root = escape_glob(&request.read_from.to_string_lossy());
+    let system = SystemEntries::of(&request.read_from).rules();
     let rules = ignore
         .iter()
         .flatten()
+        .chain(&system)
         .map(|rule| exclude_glob(&root, &request::escape_braces(rule)));
     let excludes = Excludes::default().globs(rules.collect::<Vec<_>>());
 

@@ -3,8 +3,9 @@
 //! Creation may replace leftovers of an interrupted creation, but never unrelated files or a repository that
 //! lost its config.
 
+use crate::backup::system_entries::is_system_name;
 use crate::error::NOT_EMPTY_ADVICE;
-use crate::{EngineError, ErrorClass, SYSTEM_DIRECTORIES};
+use crate::{EngineError, ErrorClass};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -62,7 +63,7 @@ pub(super) fn classify_names<E>(
     for name in names {
         if DATA_DIRECTORIES.contains(&name.as_str()) {
             has_data |= contains_files(&name)?;
-        } else if !LEFTOVERS.contains(&name.as_str()) && !SYSTEM_DIRECTORIES.contains(&name.as_str()) {
+        } else if !LEFTOVERS.contains(&name.as_str()) && !is_system_name(&name) {
             foreign = Some(name);
         }
     }

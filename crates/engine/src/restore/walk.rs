@@ -3,11 +3,14 @@
 use super::loss::{Loss, ValueOrLoss};
 use super::source::Source;
 use super::{PlanError, Skipped};
+use crate::backup::system_entries::{OWNER_WRITE, SystemEntries};
 use crate::database_logs::find_pairs;
 use crate::files::{Entry, FileKind, MAX_PATH_BYTES, keep_newest_entries};
 use crate::selection::{Selection, rejected};
 use crate::{EngineError, is_in_system_directory};
+use holdfast_protocol::restore::Rejection;
 use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// How many directories a walk lists at once, so that their listings share requests.
@@ -38,6 +41,8 @@ pub(super) struct Walk<'a> {
     pub(super) selection: &'a Selection,
     pub(super) loss: Loss,
     pub(super) skips_system_directories: bool,
+    /// Those of the target.
+    pub(super) system: &'a SystemEntries,
     /// Entries to leave out, because an earlier walk has skipped them.
     pub(super) skipped: &'a HashSet<PathBuf>,
 }
@@ -100,6 +105,9 @@ impl Walk<'_> {
         if self.skips_system_directories && directory == Path::new("") {
             entries.retain(|entry| !is_in_system_directory(&entry.name));
         }
+        if self.selection.is_everything() && directory == Path::new("") {
+            self.remove_driver_entries(&mut entries)?;
+        }
 
         let mut invalid = HashSet::new();
         for entry in &entries {
@@ -118,6 +126,24 @@ impl Walk<'_> {
             });
         }
         visit(Visit::Enter(directory, entries))
+    }
+
+    /// Removes the entries of the backup's root whose names the target's driver uses. Another tool may have stored the
+    /// driver's own. Fails for one that looks like an application's, which must not go missing.
+    fn remove_driver_entries(&self, entries: &mut Vec<Entry>) -> Result<(), PlanError> {
+        for entry in entries.extract_if(.., |entry| self.system.get(&entry.name).is_some()) {
+            let access = entry.info.access;
+            let stored = (entry.is_directory(), access.uid, access.mode & OWNER_WRITE);
+            let found = self.system.get(&entry.name);
+            if found.is_some_and(|it| stored != (it.is_dir(), it.uid(), it.mode() & OWNER_WRITE)) {
+                let name = crate::files::shown(Path::new(&entry.name));
+                let problem =
+                    format!("the backup has /{name}, but the target's storage uses that name itself");
+                let remedy = "Use another StorageClass, or name the other paths with --path (spec.selection)";
+                return Err(PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy));
+            }
+        }
+        Ok(())
     }
 
     fn is_skipped_file(&self, directory: &Path, entry: &Entry) -> bool {

@@ -2,9 +2,10 @@
 
 use crate::failure::{Failed, failure, operation_failed, rejected};
 use crate::permissions::credentials::{ROOT, current_user};
+use holdfast_engine::PlanError;
+use holdfast_engine::backup::system_entries::SystemEntries;
 use holdfast_engine::files::shown;
 pub(crate) use holdfast_engine::is_denied;
-use holdfast_engine::{PlanError, is_in_system_directory};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreItem, RestoreResult};
 use holdfast_protocol::work::BackupItem;
@@ -62,14 +63,14 @@ pub(crate) fn entries(root: &Path) -> impl Iterator<Item = Entry> {
 pub(crate) fn entries_of_any_type(root: &Path) -> impl Iterator<Item = Entry> {
     // Only the root may be a symlink.
     let mut pending = vec![(root.to_owned(), root.metadata())];
+    let system = SystemEntries::of(root);
 
     std::iter::from_fn(move || {
         while let Some((path, found)) = pending.pop() {
             let Ok(found) = found else { continue };
             if found.is_dir() {
                 let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-                let entries =
-                    entries.filter(|entry| path != root || !is_in_system_directory(entry.file_name()));
+                let entries = entries.filter(|entry| path != root || !system.contains(entry.file_name()));
                 pending.extend(entries.map(|entry| (entry.path(), entry.metadata())));
             }
             return Some(Entry {

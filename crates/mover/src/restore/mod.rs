@@ -21,11 +21,11 @@ use crate::permissions::ownership;
 use crate::resolve::{ensure_all_readable, find_by_id};
 use crate::tree;
 use holdfast_core::units;
+use holdfast_engine::backup::system_entries::first_data;
 use holdfast_engine::files::{self, Reader, shown, typable};
 use holdfast_engine::{
     Attribute, EarlierAttempt, EngineError, ErrorClass, Listing, Mismatch, PlanError, ProgressCounter,
-    Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, is_in_system_directory,
-    is_out_of_room, outage,
+    Repository, RestoreOptions, RestorePlan, Restored, Skipped, SnapshotInfo, is_out_of_room, outage,
 };
 use holdfast_protocol::ids::SnapshotId;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult};
@@ -140,7 +140,7 @@ fn missing_fs_group(item: &RestoreItem) -> Option<u32> {
     let to = Path::new(&item.to);
 
     let names = access::list_target(to).ok()?;
-    let is_empty = names.iter().all(is_in_system_directory);
+    let is_empty = first_data(to, names).is_none();
     let root = to.metadata().ok()?;
     let is_writable_by_group = root.gid() == gid && root.mode() & 0o020 != 0;
     (is_empty && !is_writable_by_group).then_some(gid)
@@ -717,7 +717,7 @@ fn check_target(to: &Path, item: &RestoreItem) -> Result<CheckedTarget, Failed> 
         return Err(rejected(Rejection::TargetNotEmpty, marker.advice()));
     }
 
-    let first = names.iter().find(|name| !is_in_system_directory(name));
+    let first = first_data(to, &names);
     if requires_empty_target(item)
         && let Some(name) = first
     {

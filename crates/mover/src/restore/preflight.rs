@@ -7,9 +7,8 @@ use crate::permissions::access::{self, Entry};
 use crate::permissions::credentials::{ROOT, current_user};
 use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use holdfast_engine::backup::survey;
-use holdfast_engine::{
-    DataToRead, ErrorClass, Repository, SnapshotInfo, TAG_METADATA, is_in_system_directory,
-};
+use holdfast_engine::backup::system_entries::first_data;
+use holdfast_engine::{DataToRead, ErrorClass, Repository, SnapshotInfo, TAG_METADATA};
 use holdfast_protocol::restore::{DataCheck, Rejection, RestoreItem};
 use rustix::fs::Access;
 use std::os::unix::fs::MetadataExt as _;
@@ -26,7 +25,7 @@ impl TargetState {
     /// Inspects the restore target `to`. A target that has only system directories, such as `lost+found`, is empty.
     pub(crate) fn of(to: &Path) -> Result<Self, Failed> {
         let names = access::list_target(to)?;
-        if names.iter().all(is_in_system_directory) {
+        if first_data(to, names).is_none() {
             Ok(Self::Empty)
         } else {
             Ok(Self::HasData)

@@ -8,6 +8,7 @@ mod bucket;
 mod central;
 mod data_check;
 mod databases;
+mod driver_files;
 mod ext4;
 mod failed_backups;
 mod faults;

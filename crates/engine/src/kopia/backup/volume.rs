@@ -10,6 +10,7 @@ use crate::backup::exclusions::{Directory, IGNORE_FILE, is_cache};
 use crate::backup::live::raise_descriptor_limit;
 use crate::backup::stale::Risk;
 use crate::backup::survey::Survey;
+use crate::backup::system_entries::SystemEntries;
 use crate::files::{ExtendedAttribute, MAX_PATH_BYTES};
 use crate::is_in_system_directory;
 use crate::kopia::entry::Status;
@@ -73,6 +74,7 @@ pub(super) struct Volume<'a> {
     /// The device of the root.
     pub(super) device: u64,
     policy: &'a Policy,
+    system: SystemEntries,
     listings: Mutex<HashMap<PathBuf, Listing>>,
     /// The attributes of the files whose next hard link is yet to be listed.
     linked: Mutex<HashMap<FileVersion, Vec<ExtendedAttribute>>>,
@@ -89,6 +91,7 @@ impl<'a> Volume<'a> {
             handle,
             root: Directory::root(&std::path::absolute(path)?, &policy.ignore),
             policy,
+            system: SystemEntries::of(path),
             listings: Mutex::default(),
             linked: Mutex::default(),
         })
@@ -163,6 +166,7 @@ impl<'a> Volume<'a> {
         let is_unread =
             || is_in_system_directory(self.relative(path)) || (self.policy.skips_caches && is_cache(path));
         !(is_ignored
+            || self.system.get(self.relative(path)).is_some()
             || Reason::of(self.policy, found, self.device).is_some()
             || (found.is_dir() && is_unread()))
     }
@@ -217,8 +221,11 @@ impl<'a> Volume<'a> {
     ) -> Option<Listed> {
         let name = opened.file_name()?.to_owned();
         let path = directory.path.join(&name);
-        // These can hold many copies of the volume. Comparing every path with them would take a tenth of the time.
         let is_in_root = directory.path.as_os_str() == self.root.path.as_os_str();
+        if is_in_root && self.system.get(&name).is_some() {
+            return None;
+        }
+        // These can hold many copies of the volume. Comparing every path with them would take a tenth of the time.
         let mut survey = survey.filter(|_| !(is_in_root && is_in_system_directory(&name)));
         let mut omit = |reason| {
             if let Some((_, findings)) = &mut survey {

@@ -5,13 +5,14 @@ use super::directory::{Change, Comparison, Listing, Restriction, Stage};
 use super::expected::Prediction;
 use super::room::{MakeRoom, Room};
 use super::{Request, Summary};
+use crate::SnapshotInfo;
+use crate::backup::system_entries::first_data;
 use crate::files::{Entry, MAX_PATH_BYTES};
 use crate::restore::download::Downloader;
 use crate::restore::local::{LocalFile, has_size};
 use crate::restore::target::{Handle, fold_case, unless_absent};
 use crate::restore::walk::{MANY_DIRECTORIES, Visit};
 use crate::restore::{EarlierAttempt, PlanError};
-use crate::{SnapshotInfo, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -38,7 +39,7 @@ pub(super) fn run(request: &Request<'_>, snapshot: &SnapshotInfo) -> Result<Summ
         .as_ref()
         .and_then(|root| root.names().ok())
         .unwrap_or_default();
-    let is_empty = root_names.iter().all(is_in_system_directory);
+    let is_empty = first_data(&request.to, &root_names).is_none();
 
     let mut comparison = Comparison::new(request, Stage::Checking);
     let mut checks = Checks {

@@ -293,7 +293,7 @@ impl<'a> Comparison<'a> {
         }
 
         if selection.is_everything() {
-            !is_in_system_directory(parent.join(name))
+            !self.request.system.contains(parent.join(name))
         } else {
             // Only a restore of the whole volume replaces everything that another restore has left unfinished.
             !is_marker(name)

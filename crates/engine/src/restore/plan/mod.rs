@@ -22,6 +22,7 @@ pub(super) use volume::Volume;
 use super::source::{Layout, ProvenFiles, Source};
 use super::walk::Walk;
 use super::{EarlierAttempt, PlanError, ProgressCounter, RestoreOptions, Restored, writer};
+use crate::backup::system_entries::SystemEntries;
 use crate::selection::Selection;
 use crate::{EngineError, SnapshotInfo};
 use holdfast_protocol::restore::ExpectedChanges;
@@ -51,6 +52,7 @@ pub(super) struct Request<'a> {
     pub(super) shortage: shortage::Shortage,
     pub(super) limits: writer::Limits,
     user: User,
+    system: SystemEntries,
     /// What the previous pass of this attempt knew about the links that it may have separated.
     earlier_links: links::ExistingLinks,
 }
@@ -64,6 +66,7 @@ impl Request<'_> {
             selection: &self.selection,
             loss: self.options.loss(),
             skips_system_directories: self.options.skip_system_directories,
+            system: &self.system,
             skipped,
         }
     }
@@ -146,6 +149,7 @@ impl<'a> RestorePlan<'a> {
             to: to.to_owned(),
             options: options.clone(),
             volume: Volume::at(to),
+            system: SystemEntries::of(to),
             shortage: shortage::Shortage::default(),
             limits: writer::Limits::default(),
             earlier_links: links::ExistingLinks::default(),
