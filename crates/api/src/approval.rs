@@ -23,7 +23,8 @@ pub enum Approval {
     IdentityChange,
     /// Removing backups that the source lost from a replication's destination. The value is a hash of them.
     DestinationDeletion,
-    /// Letting a Restore proceed with older data or with none. The value is the Restore's `status.approvalToken`.
+    /// Letting a Restore proceed with older data or with none, or write to the directory of another PVC. The value is the
+    /// Restore's `status.approvalToken`.
     SkippedBackups,
 }
 
@@ -74,7 +75,7 @@ impl Approval {
                 "changes the identity, and lets the policy's retention prune any backup that already has the new identity"
             }
             Self::DestinationDeletion => "permanently removes those backups from the destination",
-            Self::SkippedBackups => "lets the Restore proceed as its message says, without those backups",
+            Self::SkippedBackups => "lets the Restore proceed as its message says",
         }
     }
 

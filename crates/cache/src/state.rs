@@ -620,7 +620,7 @@ impl State {
 
     fn set_volume(&mut self, new: VolumeView, dirty: &mut BTreeSet<Dirty>) {
         // A Job for which the volume was provisioned has to be stopped before its pod starts.
-        if self.volumes.within(&new).is_some() {
+        if !self.volumes.within(&new).is_empty() {
             let keys = self
                 .unfinished_jobs
                 .iter()

@@ -20,6 +20,8 @@ pub struct VolumeView {
     pub is_released: bool,
     /// Whether the volume has the annotation [`names::SHARED_DIRECTORY`].
     pub is_kept: bool,
+    /// Whether `location` is a directory, and not only an ID behind which any directory can be.
+    pub shows_directory: bool,
     location: Option<String>,
     /// The nodes on whose disks `location` is. Empty if it is the same directory on all nodes.
     nodes: BTreeSet<String>,
@@ -29,7 +31,7 @@ impl VolumeView {
     #[must_use]
     pub fn of(volume: &PersistentVolume) -> Self {
         let spec = volume.spec.clone().unwrap_or_default();
-        let location = location(&spec);
+        let (location, shows_directory) = location(&spec).unzip();
         let claim = spec.claim_ref.unwrap_or_default();
 
         let is_local = spec.host_path.is_some() || spec.local.is_some();
@@ -55,6 +57,7 @@ impl VolumeView {
                 .iter()
                 .any(|status| status.phase.as_deref() == Some("Released")),
             is_kept: volume.annotations().contains_key(names::SHARED_DIRECTORY),
+            shows_directory: shows_directory == Some(true),
             location,
             nodes: if is_local {
                 nodes.collect()
@@ -65,8 +68,9 @@ impl VolumeView {
     }
 }
 
-/// Where a volume stores its files, as a path that ends with a slash and starts with the kind of storage.
-fn location(spec: &PersistentVolumeSpec) -> Option<String> {
+/// Where a volume stores its files, as a path that ends with a slash and starts with the kind of storage. Also returns
+/// [`VolumeView::shows_directory`].
+fn location(spec: &PersistentVolumeSpec) -> Option<(String, bool)> {
     let on_node = spec.host_path.as_ref().map(|source| &source.path);
     let path = if let Some(path) = on_node.or(spec.local.as_ref().map(|source| &source.path)) {
         format!("node/{path}")
@@ -78,19 +82,22 @@ fn location(spec: &PersistentVolumeSpec) -> Option<String> {
             let mut all = csi.volume_attributes.iter().flatten();
             all.find_map(|(key, value)| key.eq_ignore_ascii_case(name).then_some(value.as_str()))
         };
+        // synology-csi gives each volume a whole share.
+        let is_share = attribute("dsm").is_some() && attribute("source").is_some_and(|it| !it.is_empty());
         // The handles of csi-driver-nfs and csi-driver-smb differ even if the directory is the same. Without `subdir`, the
         // other attributes may only repeat the class's parameters, which all its volumes share.
-        match attribute("subdir") {
+        match attribute("subdir").or(is_share.then_some("")) {
             Some(directory) => {
                 let share = ["server", "source", "share"].map(|name| attribute(name).unwrap_or_default());
                 format!("server/{}/{directory}", share.join("/"))
             }
-            None => format!("csi/{}/{}", csi.driver, csi.volume_handle),
+            None if csi.volume_handle.contains('/') => format!("csi/{}/{}", csi.driver, csi.volume_handle),
+            None => return Some((format!("csi/{}/{}/", csi.driver, csi.volume_handle), false)),
         }
     };
 
     let parts = path.split('/').filter(|part| !["", "."].contains(part));
-    Some(parts.flat_map(|part| [part, "/"]).collect())
+    Some((parts.flat_map(|part| [part, "/"]).collect(), true))
 }
 
 #[derive(Default)]
@@ -114,18 +121,21 @@ impl Index {
         }
     }
 
-    pub(crate) fn within(&self, volume: &VolumeView) -> Option<&VolumeView> {
-        let location = volume.location.as_ref()?;
+    pub(crate) fn within(&self, volume: &VolumeView) -> Vec<Arc<VolumeView>> {
+        let Some(location) = &volume.location else {
+            return Vec::new();
+        };
         let following = self.by_location.range((location.clone(), String::new())..);
         let inside = following.take_while(|(other, _)| other.starts_with(location));
 
-        inside.map(|(_, name)| &*self.by_name[name]).find(|other| {
+        let others = inside.map(|(_, name)| &self.by_name[name]).filter(|other| {
             let is_everywhere = volume.nodes.is_empty() || other.nodes.is_empty();
             // A directory that is named after its PVC can outlive it, together with the earlier PersistentVolume.
             other.name != volume.name
                 && other.claim != volume.claim
                 && (is_everywhere || !volume.nodes.is_disjoint(&other.nodes))
-        })
+        });
+        others.cloned().collect()
     }
 }
 
@@ -138,10 +148,10 @@ impl Cache {
         all.filter(|volume| wanted(volume)).cloned().collect()
     }
 
-    /// The name of another PVC's volume whose directory is that of `volume`, or is inside it.
+    /// The volumes of other PVCs whose directory is that of `volume`, or is inside it.
     #[must_use]
-    pub fn volume_within(&self, volume: &VolumeView) -> Option<String> {
-        Some(self.read().volumes.within(volume)?.name.clone())
+    pub fn volumes_within(&self, volume: &VolumeView) -> Vec<Arc<VolumeView>> {
+        self.read().volumes.within(volume)
     }
 }
 
@@ -205,10 +215,14 @@ mod tests {
             index.insert(volume.clone());
             index.insert(view("own-earlier", own.clone()));
             index.insert(view("other", other.clone()));
-            assert_eq!(index.within(&volume).is_some(), is_shared, "{own} {other}");
+            assert_eq!(
+                index.within(&volume).len(),
+                usize::from(is_shared),
+                "{own} {other}"
+            );
 
             index.remove("other");
-            assert!(index.within(&volume).is_none());
+            assert!(index.within(&volume).is_empty());
         }
     }
 }

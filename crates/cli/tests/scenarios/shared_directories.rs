@@ -339,3 +339,140 @@ async fn pvc_that_was_bound_despite_its_selector_is_not_told_to_add_one() {
         assert_eq!(message.contains("selector"), is_advised, "{message}");
     }
 }
+
+/// Creates a PVC as a user would.
+async fn create_pvc(env: &TestEnv, name: &str, class: &str) {
+    let spec = json!({
+        "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": "10Gi" } }, "storageClassName": class,
+    });
+    env.put(&format!("persistentvolumeclaims/{name}"), json!({ "spec": spec }));
+    env.settle().await;
+}
+
+fn volume_of(env: &TestEnv, pvc: &str) -> String {
+    let pvc = env.get(&format!("persistentvolumeclaims/{pvc}"));
+    format!(
+        "persistentvolumes/{}",
+        pvc["spec"]["volumeName"].as_str().unwrap()
+    )
+}
+
+#[tokio::test(start_paused = true)]
+async fn unknown_files_stop_backups_only_if_the_volume_may_share_its_directory() {
+    let synology = json!({ "dsm": "nas", "source": "//nas/k8s-csi-pvc-1" });
+    let csi = |handle: &str, attributes| json!({ "csi": { "driver": "d", "volumeHandle": handle, "volumeAttributes": attributes } });
+    for (location, is_avoided) in [
+        (json!({ "hostPath": { "path": "/volumes/own" } }), false),
+        (csi("1", synology), false),
+        (csi("fs:/own", json!({})), false),
+        (csi("1", json!({})), true),
+        (json!({}), true),
+    ] {
+        let env = TestEnv::protected().await;
+        report_foreign_files(&env, Op::Restore, "restore", "target");
+        let refused = env.run("restore wiki --to copy").await;
+        refused.assert_has("storage's own").assert_has("--overwrite");
+        env.clear_faults();
+        env.advance("2h").await;
+
+        let volumes = env.list("persistentvolumes");
+        let volume = volumes
+            .iter()
+            .find(|it| it["metadata"]["annotations"][KEPT].is_string());
+        let name = volume.unwrap()["metadata"]["name"].as_str().unwrap();
+        env.put(&format!("persistentvolumes/{name}"), json!({ "spec": location }));
+        env.settle().await;
+
+        // A cache would have the same files, and leave a retained volume with each backup.
+        use_cache(&env, json!({ "mode": "Persistent" }));
+        env.ok("backup wiki").await;
+        assert_eq!(env.names("persistentvolumeclaims"), ["data"]);
+
+        let again = env.run("restore wiki --to second").await;
+        assert_eq!(again.code, u8::from(is_avoided), "{location} {again}");
+        assert_eq!(again.to_string().contains("--overwrite"), is_avoided, "{again}");
+        assert_eq!(kept(&env).len(), 1);
+
+        create_pvc(&env, "copy", "standard").await;
+        env.set_files("copy", &[("driver", 1)]);
+        env.ok("restore wiki --to copy --overwrite --yes").await;
+        assert!(env.files("copy").contains_key("v1"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_into_a_pvc_with_the_directory_of_another_waits_for_approval() {
+    for flags in ["", "--overwrite --yes", "--path v1 --yes"] {
+        let env = TestEnv::protected().await;
+        share_parent_directory(&env);
+        create_pvc(&env, "copy", "standard").await;
+        let other = json!({ "claimRef": { "namespace": "bank", "name": "ledger" }, "hostPath": { "path": "/volumes/shop" } });
+        env.put("persistentvolumes/vault", json!({ "spec": other }));
+        env.settle().await;
+
+        let waiting = env.run(&format!("restore wiki --to copy {flags}")).await;
+        assert_eq!(waiting.code, 1, "{waiting}");
+        waiting.assert_has("PVC data").assert_has("another namespace");
+        for secret in ["bank", "ledger", "vault", "/volumes"] {
+            assert!(!waiting.to_string().contains(secret), "{waiting}");
+        }
+
+        // The value that approves every choice of a backup does not approve this.
+        let name = env.names("restores").remove(0);
+        let annotations = json!({ names::ALLOW_SKIPPED_BACKUPS: "true" });
+        env.put(
+            &format!("restores/{name}"),
+            json!({ "metadata": { "annotations": annotations } }),
+        );
+        env.advance("2h").await;
+        assert!(env.files("copy").is_empty());
+
+        env.ok(&format!("approve restore/{name} --yes")).await;
+        env.advance("1m").await;
+        assert!(env.files("copy").contains_key("v1"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_needs_no_approval_for_its_own_pvc_an_inner_directory_or_a_released_volume() {
+    let env = TestEnv::protected().await;
+    create_pvc(&env, "copy", "standard").await;
+    let at = |path: &str| json!({ "spec": { "hostPath": { "path": path } } });
+    env.put(&volume_of(&env, "data"), at("/volumes/shop"));
+    env.put(&volume_of(&env, "copy"), at("/volumes/shop/copy"));
+    let mut released = at("/volumes/shop/copy");
+    released["spec"]["claimRef"] = json!({ "namespace": "shop", "name": "gone" });
+    released["status"] = json!({ "phase": "Released" });
+    env.put("persistentvolumes/old", released);
+    env.settle().await;
+
+    env.ok("restore wiki --to copy").await;
+    env.ok("rollback wiki --yes").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pvc_that_gets_its_volume_with_the_job_is_checked_before_files_are_replaced() {
+    let env = TestEnv::protected().await;
+    share_parent_directory(&env);
+    create_pvc(&env, "copy", "late").await;
+    let spec = json!({
+        "source": { "fromPolicy": { "name": "wiki" } }, "target": { "pvcRef": { "name": "copy" } },
+        "options": { "overwriteFiles": true },
+    });
+    env.set_fault(Op::Restore, Fault::Stall);
+    env.put("restores/fill", json!({ "spec": spec }));
+    env.settle().await;
+    assert!(json!(env.list("jobs")).to_string().contains("newVolume"));
+
+    report_foreign_files(&env, Op::Restore, "restore", "target");
+    let class = json!({ "provisioner": "example.com/late", "parameters": env.get(CLASS)["parameters"] });
+    env.put("storageclasses/late", class);
+    env.advance("1m").await;
+    env.clear_faults();
+    env.advance("1h").await;
+
+    env.ok("approve restore/fill --yes").await.assert_has("PVC data");
+    env.advance("1m").await;
+    assert_eq!(env.get("restores/fill")["status"]["phase"], "Completed");
+    assert_eq!(kept(&env), [""; 0]);
+}

@@ -51,6 +51,8 @@ pub struct RestoreFacts {
     pub stored_repository: Option<RepositoryKey>,
     /// A pod that uses the target PVC although the Restore needs it exclusively.
     pub conflicting_pod: Option<String>,
+    /// The other PVCs whose files are in the target's directory, if that has to be checked before the next Job.
+    pub pvcs_within: Vec<ObjectKey>,
     /// The Job of the current stage and attempt.
     pub job: Option<MoverJob>,
     /// What stopped `job`, if it did not end by itself.
@@ -146,6 +148,7 @@ impl RestoreFacts {
             prime_pvc: None,
             stored_repository: None,
             conflicting_pod: None,
+            pvcs_within: Vec::new(),
             job: None,
             interruption: None,
             requeue: None,

@@ -7,14 +7,14 @@
 //! | 1 | The target PVCs, and a repository that is stored there | The spec |
 //! | 2 | The current Job | 1: a populator's Job is named after its PVC |
 //! | 3 | The source, while no snapshot is selected | 1 |
-//! | 4 | The repository, if a Job has to be created | 2 and 3 |
+//! | 4 | The repository and the PVCs in the target's directory, if a Job has to be created | 2 and 3 |
 //! | 5 | The namespace of the Jobs, and the prime PVC there | The Job of 2, or else the repository of 4 |
 //! | 6 | The pods that may still use the volume | 2 and 5 |
 //! | 7 | The obsolete Jobs | 5: the owner of the prime PVC stays |
 //!
 //! A Restore that is finished or has no PVC to populate skips steps 2 to 6. An invalid one takes only step 7.
 
-use super::destination::{Target, prime};
+use super::destination::{Target, prime, shared_directory};
 use super::facts::{RestoreFacts, SourceLookup};
 use super::select::{access, source};
 use super::stage::Stage;
@@ -74,6 +74,7 @@ async fn observe_progress(ctx: &Context, facts: &mut RestoreFacts, target: Targe
     if facts.job.is_none() && (writes || needs_lookup) {
         observe_repository(ctx, facts).await?;
         facts.quota_refusal = quota_refusal(ctx, facts);
+        shared_directory::observe(ctx, facts).await?;
     }
 
     facts.central = central_namespace(ctx, facts);

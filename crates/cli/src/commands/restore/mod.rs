@@ -11,6 +11,7 @@ use holdfast_api::restore::{self, NewPvc, ResolvedRestore};
 use holdfast_api::shared::{RepositoryKind, RepositoryRef};
 use holdfast_api::{Repository, Restore, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
+use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -19,7 +20,7 @@ use kube::{Api, ResourceExt as _};
 pub use self::args::Args;
 use self::existing::{ExistingPvc, WriteMode};
 use crate::backups::proposal::Pvcs;
-use crate::backups::runs;
+use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::{SelectedBackup, parse_at};
 use crate::backups::snapshots;
 use crate::client::connect::{Connection, RequestInfo};
@@ -193,7 +194,7 @@ async fn look_up(
     found.with_context(|| format!("cannot restore PVC {target}: {message}"))
 }
 
-/// Waits until the Restore ends or needs another user, also through the operator's retries.
+/// Waits until the Restore ends or needs another user or an approval, also through the operator's retries.
 async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<Restore> {
     // A blocked Restore can start long afterwards and overwrite files, so the user must know that it remains.
     let continues = format!(
@@ -204,13 +205,14 @@ async fn wait(connection: &Connection, args: &Args, restore: Restore) -> Result<
     );
     let _notice = interrupt::Notice::new(&continues)?;
 
-    let waited = submit::wait_unless(
-        connection,
-        restore,
-        args.flags.deadline(),
-        restore_check::needs_user,
-    )
-    .await;
+    let needs_approval =
+        |restore: &Restore| restore.outcome().is_none() && runs::has_reason(restore, &[Reason::VolumeShared]);
+    let gives_up = |restore: &Restore| restore_check::needs_user(restore) || needs_approval(restore);
+    let waited = submit::wait_unless(connection, restore, args.flags.deadline(), gives_up).await;
+    let waited = waited.and_then(|restore| {
+        ensure!(!needs_approval(&restore), runs::message(&restore));
+        Ok(restore)
+    });
     waited.map_err(|error| {
         if error.is::<Deleted>() {
             error

@@ -99,6 +99,7 @@ pub(in crate::jobs) async fn prepare(
         ctx,
         &ctx.settings.namespace,
         claim["storageClassName"].as_str(),
+        shared::Purpose::Copy,
         remedy,
     )
     .await?;

@@ -121,7 +121,15 @@ async fn has_safe_class(ctx: &Context, mover: &Mover) -> Result<bool, Error> {
         .cache()
         .and_then(|cache| cache.storage_class_name.as_deref());
     let remedy = "The Job runs without a cache PVC. Set cache.storageClassName in the mover settings to another class.";
-    match shared::check_class(ctx, &mover.key().namespace, class, remedy).await {
+    match shared::check_class(
+        ctx,
+        &mover.key().namespace,
+        class,
+        shared::Purpose::Scratch,
+        remedy,
+    )
+    .await
+    {
         Ok(()) => Ok(true),
         Err(StartError::Blocked(Blocked { reason, message })) => {
             ctx.events.warn(&mover.owner, reason, &message, "FixSpec").await;

@@ -31,11 +31,26 @@ pub async fn class_of(ctx: &Context, name: Option<&str>) -> Result<Option<Storag
     })
 }
 
+/// What a new PVC is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// The copy that a backup reads. No Job checks its files.
+    Copy,
+    /// A restore that a user has asked for.
+    Restore,
+    /// A cache or a test. Files that the driver puts in every volume would leave a retained volume with each run.
+    Scratch,
+}
+
+const IF_STORAGE_FILES: &str = "If the files are the storage's own, create the PVC yourself, check that it has no \
+    application's files, and restore into it with --overwrite (spec.target.pvcRef and spec.options.overwriteFiles)";
+
 /// Blocks if a new PVC of this class may get the directory of another PVC. `remedy` ends the message.
 pub async fn check_class(
     ctx: &Context,
     namespace: &str,
     name: Option<&str>,
+    purpose: Purpose,
     remedy: &str,
 ) -> Result<(), StartError> {
     let class = class_of(ctx, name).await?;
@@ -47,21 +62,38 @@ pub async fn check_class(
     let kept = ctx
         .cache
         .volumes(|volume| volume.is_kept && volume.class == name && volume.claim.namespace == namespace);
+    let learned = kept
+        .iter()
+        .find(|kept| purpose == Purpose::Scratch || !has_own_directory(ctx, kept));
     let known = class.as_ref().and_then(drivers::shared_directory);
-    match known.or_else(|| Some(explain(kept.first()?))) {
+    match known.or_else(|| Some(explain(ctx, learned?, purpose))) {
         Some(cause) => Err(blocked(Reason::VolumeShared, format!("{cause}. {remedy}"))),
         None => Ok(()),
     }
 }
 
+/// Whether the volume shows a directory that no other volume has. Its files then say nothing against its class.
+fn has_own_directory(ctx: &Context, volume: &VolumeView) -> bool {
+    volume.shows_directory && ctx.cache.volumes_within(volume).is_empty()
+}
+
 /// Does not name the other volume, which may belong to another tenant.
-fn explain(kept: &VolumeView) -> String {
-    format!(
+fn explain(ctx: &Context, kept: &VolumeView, purpose: Purpose) -> String {
+    let avoided = if has_own_directory(ctx, kept) {
+        "cache or test PVC"
+    } else {
+        "PVC"
+    };
+    let text = format!(
         "StorageClass {} gave PVC {} a directory with other data, so its PersistentVolume {} is retained. Holdfast creates no \
-         PVC of that class in this namespace until an administrator corrects the class and deletes that PersistentVolume, \
-         which leaves its files",
+         {avoided} of that class in this namespace until an administrator corrects the class and deletes that \
+         PersistentVolume, which leaves its files",
         kept.class, kept.claim.name, kept.name
-    )
+    );
+    if purpose == Purpose::Restore && ctx.cache.volumes_within(kept).is_empty() {
+        return format!("{text}. {IF_STORAGE_FILES}");
+    }
+    text
 }
 
 /// Sets `Retain` on a volume of Holdfast's if its directory has other data. Returns an explanation for such a volume.
@@ -70,9 +102,18 @@ pub async fn keep(
     volume: &VolumeView,
     has_foreign_files: bool,
 ) -> Result<Option<String>, Error> {
-    let cause = match ctx.cache.volume_within(volume) {
-        _ if volume.is_kept => return Ok(Some(explain(volume))),
-        Some(other) => format!("The directory is or contains that of PersistentVolume {other}."),
+    let is_target = volume.claim.name.starts_with(names::PRIME_PREFIX);
+    let purpose = if is_target {
+        Purpose::Restore
+    } else {
+        Purpose::Scratch
+    };
+    let cause = match ctx.cache.volumes_within(volume).first() {
+        _ if volume.is_kept => return Ok(Some(explain(ctx, volume, purpose))),
+        Some(other) => format!(
+            "The directory is or contains that of PersistentVolume {}.",
+            other.name
+        ),
         None if has_foreign_files => "The directory had files that Holdfast did not write.".to_owned(),
         None => return Ok(None),
     };
@@ -84,7 +125,7 @@ pub async fn keep(
     }));
     ignore_gone(ctx.writer.patch_unversioned(&api, &volume.name, &patch).await)?;
     tracing::error!(volume = volume.name, pvc = %volume.claim, cause, "retaining a volume that has other data");
-    Ok(Some(explain(volume)))
+    Ok(Some(explain(ctx, volume, purpose)))
 }
 
 /// Whether a PVC is named like a temporary PVC or a persistent cache. A tenant can choose such a name too.

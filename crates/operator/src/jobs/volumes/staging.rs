@@ -164,7 +164,7 @@ impl CsiCopy {
         }
 
         let remedy = "In the SnapshotPolicy, set copyMethod: Direct, or set staging.storageClassName to another class.";
-        super::shared::check_class(ctx, namespace, Some(class), remedy).await?;
+        super::shared::check_class(ctx, namespace, Some(class), super::shared::Purpose::Copy, remedy).await?;
 
         let snapshot_class = if self.method == CopyMethod::Clone {
             None

@@ -5,6 +5,7 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::identity;
+use crate::jobs::volumes::shared::{Purpose, check_class};
 use crate::jobs::{self, Mover, Owner, StartError, blocked};
 use crate::repository_state::access;
 use crate::targets::Target;
@@ -187,7 +188,14 @@ async fn scratch_volume(
         (Some(capacity), class) => {
             let remedy = "Set storageClassName in spec.verification.deep, or in the repository's moverDefaults.scratch, to \
                 another class.";
-            jobs::volumes::shared::check_class(ctx, &mover.key().namespace, class.as_deref(), remedy).await?;
+            check_class(
+                ctx,
+                &mover.key().namespace,
+                class.as_deref(),
+                Purpose::Scratch,
+                remedy,
+            )
+            .await?;
             Ok(jobs::ephemeral(capacity, class))
         }
     }

@@ -16,6 +16,7 @@ pub mod new_pvc;
 mod placement;
 mod populator;
 pub mod prime;
+pub mod shared_directory;
 
 use super::facts::RestoreFacts;
 use super::job;
@@ -26,7 +27,7 @@ use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::pod::colocation;
 use crate::jobs::pod::selinux::share_selinux_level;
-use crate::jobs::volumes::shared;
+use crate::jobs::volumes::shared::{self, Purpose};
 use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetStatus};
 use holdfast_api::terminating::TerminatingPvc;
@@ -94,6 +95,13 @@ impl<'a> Target<'a> {
     #[must_use]
     pub fn is_new_volume(self) -> bool {
         matches!(self, Self::NewPvc(_) | Self::NewPvcInPlace(_) | Self::Populator)
+    }
+
+    /// Whether the Job must write nothing if the volume has files. A PVC that gets its volume with the Job's pod shows its
+    /// directory only afterwards.
+    #[must_use]
+    pub fn expects_no_files(self, facts: &RestoreFacts) -> bool {
+        self.is_new_volume() || shared_directory::checked_pvc(facts).is_some_and(|pvc| !pvc.bound)
     }
 
     /// Whether the target PVC takes its settings from the backup.
@@ -296,7 +304,9 @@ impl Target<'_> {
         prime::check(facts, self.how_to_retry()).or_else(|| match self {
             Self::NewPvc(_) => new_pvc::check(facts),
             Self::NewPvcInPlace(_) => in_place::check(facts, now),
-            Self::ExistingPvc(_) => existing_pvc::check(facts, now),
+            Self::ExistingPvc(_) => {
+                shared_directory::check(facts).or_else(|| existing_pvc::check(facts, now))
+            }
             Self::Populator => populator::check(facts),
             Self::None => None,
         })
@@ -405,7 +415,12 @@ impl Target<'_> {
         if self.is_new_volume() {
             let class = pvc.storage().storage_class_name;
             let remedy = self.how_to_avoid_class(facts);
-            shared::check_class(ctx, facts.job_namespace(), class.as_deref(), remedy).await?;
+            let purpose = if facts.restore.is_test() {
+                Purpose::Scratch
+            } else {
+                Purpose::Restore
+            };
+            shared::check_class(ctx, facts.job_namespace(), class.as_deref(), purpose, remedy).await?;
         }
         Ok(pvc)
     }

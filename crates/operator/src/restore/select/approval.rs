@@ -14,7 +14,7 @@ use jiff::Timestamp;
 
 /// The value with which a manifest approves everything, for an application whose data does not matter.
 const ALWAYS: &str = "true";
-const DIGEST_BYTES: usize = 4;
+pub const DIGEST_BYTES: usize = 4;
 
 impl Outcome {
     /// The start of the annotation's value, which a time follows.
@@ -52,15 +52,6 @@ impl Outcome {
         let until = newest.unwrap_or_else(|| Target::of(&facts.restore).requested_at(facts));
         let token = format!("{}{until}", self.prefix(facts));
 
-        let name = facts.key().name;
-        let approve = Command::new("approve")
-            .arg(format!("restore/{name}"))
-            .namespace(facts.namespace());
-        let annotate = Approval::SkippedBackups.command(
-            Some(facts.namespace()),
-            &format!("kopiarestore/{name}"),
-            &token,
-        );
         let goal = match self {
             Self::InDoubt => "restore the newest backup",
             Self::OlderBackup => "restore the older backup instead",
@@ -71,9 +62,20 @@ impl Outcome {
             Some(SourceLookup::Query(query)) => query.doubts.as_str(),
             Some(_) | None => "",
         };
-        let message = format!("{problem} {doubts}To {goal}, run `{approve}` or `{annotate}`.");
+        let message = format!("{problem} {doubts}To {goal}, run {}.", commands(facts, &token));
         RestoreStep::AwaitApproval(reason, message.trim_start().to_owned(), token)
     }
+}
+
+/// The commands that grant the approval with this `token`, with and without the plugin.
+pub fn commands(facts: &RestoreFacts, token: &str) -> String {
+    let name = facts.key().name;
+    let approve = Command::new("approve")
+        .arg(format!("restore/{name}"))
+        .namespace(facts.namespace());
+    let annotate =
+        Approval::SkippedBackups.command(Some(facts.namespace()), &format!("kopiarestore/{name}"), token);
+    format!("`{approve}` or `{annotate}`")
 }
 
 fn annotation(facts: &RestoreFacts) -> Option<&str> {

@@ -13,7 +13,8 @@ use crate::jobs::driver::interruption::Interruption;
 use crate::jobs::{MoverJob, NoResult, Output};
 use holdfast_api::restore::{RecordedUser, ResolvedRestore};
 use holdfast_core::restore::{RestoreReason, may_restore};
-use holdfast_protocol::outcome::FailureClass;
+use holdfast_protocol::TARGET_VOLUME;
+use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{Rejection, RestoreResult};
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -73,6 +74,10 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
             let cause = format!("The volume is empty. Starting a Job with the application's fsGroup, {gid}.");
             retry_as(facts, cause, |next| next.fs_group = Some(gid.into()))
         }
+        None if !target.is_new_volume() && has_foreign_files(job) => {
+            let cause = "The PVC's new volume already has files. Checking its directory.";
+            retry_as(facts, cause.to_owned(), |_| {})
+        }
         _ if let Some(interruption) = &facts.interruption
             && target.is_exclusive(&facts.restore) =>
         {
@@ -89,6 +94,11 @@ pub fn decide(facts: &RestoreFacts, snapshot: &ResolvedRestore, now: Timestamp) 
         }
         Some(RestoreResult::Resolved(_)) | None => RestoreStep::after_failure(job),
     }
+}
+
+fn has_foreign_files(job: &MoverJob) -> bool {
+    let result = job.output.outcome().map(|outcome| &outcome.result);
+    matches!(result, Ok(OperationResult::ForeignFiles { volumes }) if volumes.iter().any(|it| it == TARGET_VOLUME))
 }
 
 /// Replaces the Job with one whose user has this `change`.

@@ -151,7 +151,7 @@ pub fn item(facts: &RestoreFacts, resolved: &ResolvedRestore) -> RestoreItem {
         data_check: None,
         safety_backup: None,
         // An attempt that has reported progress may have finished, and removed its marker.
-        new_volume: Target::of(restore).is_new_volume()
+        new_volume: Target::of(restore).expects_no_files(facts)
             && !facts.targets_block_volume()
             && facts.status().progress.is_none(),
         dry_run: restore.spec.dry_run,

@@ -272,3 +272,46 @@ async fn ignored_selector_is_not_advised_again() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test]
+#[ignore = "slow, needs cluster, local-path"]
+async fn restore_into_an_existing_pvc_leaves_the_application_alone() -> Result<()> {
+    let storage = start(
+        "existing",
+        Provisioner::LocalPath,
+        Template::Shared,
+        Reclaim::Retain,
+    )
+    .await?;
+    let (scenario, class) = (&storage.scenario, &storage.classes[0]);
+    let directory = storage
+        .create_with_files(class, storage.pvc(class, "wiki"))
+        .await?;
+    start_backup(scenario, "wiki", "app-wiki", json!({})).await?;
+    scenario.succeeded("wiki").await?;
+    let file = directory.join("app-wiki/page");
+    fs::write(&file, "newer")?;
+
+    // The PVC gets its volume with the first Job, so only the second restore can see the directory in advance.
+    let mut copy = objects::pvc(&scenario.namespace, "copy");
+    copy["spec"]["storageClassName"] = json!(class.name);
+    scenario.lab.create(copy).await?;
+    for _ in 0..2 {
+        scenario.kubectl("delete kopiarestore --all --timeout=5m").await?;
+        let result = plugin(scenario, "restore wiki --to copy --overwrite --yes --timeout 5m").await;
+        let output = result.unwrap_or_else(|error| error.to_string());
+        ensure!(
+            output.contains("PVC app-wiki") && output.contains("approve"),
+            "{output}"
+        );
+        assert_eq!(fs::read_to_string(&file)?, "newer");
+    }
+
+    let name = scenario
+        .kubectl("get kopiarestore -o jsonpath={.items[0].metadata.name}")
+        .await?;
+    plugin(scenario, &format!("approve restore/{name} --yes")).await?;
+    ended(&scenario.lab, &scenario.namespace, &name).await?;
+    assert_eq!(fs::read_to_string(&file)?, "app-wiki");
+    storage.end().await
+}
