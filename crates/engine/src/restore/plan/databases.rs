@@ -187,7 +187,5 @@ impl Directory<'_> {
 }
 
 fn refusal(problem: String, remedy: &str) -> PlanError {
-    let remedy =
-        format!("{remedy}. To replace the whole volume instead, use `kubectl holdfast rollback SOURCE`");
     PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy)
 }
