@@ -341,9 +341,7 @@ fn s3_with_restic() {
         in_bucket(root.path(), &cutter),
         Some(root.path().join("backups")),
     );
-    for cut in Cut::ALL {
-        stored.sweep(|number, maintain| cutter.during(number, cut, maintain) > number);
-    }
+    stored.sweep_http(&cutter);
 }
 
 /// The arguments with which strace fails a read of a directory in `root`. It counts the reads of each thread.
