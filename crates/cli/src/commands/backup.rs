@@ -31,10 +31,10 @@ const EXAMPLES: &str = "Examples:
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// SnapshotPolicies, or PVCs or workloads (KIND/NAME) that they back up.
-    #[arg(value_name = "POLICY", required_unless_present_any = ["selector", "all"], conflicts_with_all = ["selector", "all_namespaces"])]
+    #[arg(id = "policy", value_name = "POLICY", required_unless_present_any = ["selector", "all"], conflicts_with_all = ["selector", "all_namespaces"])]
     policies: Vec<String>,
     /// Back up every policy that is not suspended.
-    #[arg(long, conflicts_with_all = ["policies", "selector"])]
+    #[arg(long, conflicts_with_all = ["policy", "selector"])]
     all: bool,
     #[command(flatten)]
     scope: Scope,

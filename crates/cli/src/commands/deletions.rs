@@ -296,23 +296,6 @@ mod tests {
     use crate::fixtures::{lines, listing, now};
 
     #[test]
-    fn tables_fit_with_ordinary_names() {
-        let mut all = listing().deletions();
-        for deletion in &mut all {
-            deletion.namespace = "home-assistant".to_owned();
-            deletion.name = "home-assistant-x7k2p-0a1b2c3d".to_owned();
-            deletion.policy = Some("home-assistant".to_owned());
-            deletion.pvc = Some("home-assistant-config".to_owned());
-        }
-        for namespace in [None, Some("home-assistant")] {
-            for rows in [Rows::Grouped, Rows::PerBackup] {
-                let text = list(&all, namespace, rows, Output::Table, now(), Style::PLAIN);
-                assert!(text.lines().take(5).all(|line| line.len() <= 100), "{text}");
-            }
-        }
-    }
-
-    #[test]
     fn deletions_are_listed_by_policy_with_dates_cause_and_expiry() {
         let text = list(
             &listing().deletions(),

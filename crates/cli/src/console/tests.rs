@@ -419,7 +419,10 @@ async fn one_action_undeletes_held_and_binned_backups_but_no_routine_prunes() {
         ["held", "last-0a1b2c3d", "one-0a1b2c3d", "two-0a1b2c3d"],
         "{text}"
     );
-    assert!(text.contains("kubectl holdfast undelete --all -n a"), "{text}");
+    assert!(
+        text.contains("kubectl holdfast undelete --all --yes -n a"),
+        "{text}"
+    );
 }
 
 #[tokio::test(start_paused = true)]

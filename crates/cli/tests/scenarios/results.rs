@@ -92,9 +92,9 @@ async fn refused_restore_leaves_nothing_behind() {
     }
 }
 
-/// The mover refuses the restore before it writes.
+/// The mover reports that it has refused the restore.
 fn rejection(why: &str) -> Fault {
-    let result = json!({ "restore": { "rejected": { "why": why } } });
+    let result = json!({ "restore": { "restored": null, "rejected": { "why": why } } });
     let error = json!({ "class": FailureClass::OperationFailed, "message": "the cause" });
     Fault::Report(json!({ "error": error, "result": result }))
 }

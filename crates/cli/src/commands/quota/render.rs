@@ -119,6 +119,9 @@ pub fn overview(namespaces: &[Namespace], output: Output, has_headers: bool) -> 
     }
 
     align_amounts(&mut table);
+    if has_headers && !wide {
+        return fitted(table) + "\n";
+    }
     table
         .lines()
         .map(|line| format!("{}\n", line.trim_end()))
