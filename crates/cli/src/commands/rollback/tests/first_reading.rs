@@ -51,7 +51,7 @@ async fn failed_first_reading_does_not_fail_the_rollback() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn timeout_during_the_first_reading_stops_nothing_and_leaves_nothing() {
+async fn timeout_during_the_first_reading_stops_nothing_and_cancels_the_safety_backup() {
     let env = changed().await;
     env.set_fault(Op::Read, Fault::Stall);
     expect(
@@ -61,8 +61,9 @@ async fn timeout_during_the_first_reading_stops_nothing_and_leaves_nothing() {
         "check",
     )
     .await;
-    env.advance("5m").await;
-    assert_eq!(safety_backups(&env), [""; 0]);
+    let [name] = safety_backups(&env).try_into().unwrap();
+    let cancelled = env.get(&format!("snapshots/{name}"));
+    assert!(cancelled["metadata"]["deletionTimestamp"].is_string());
 }
 
 #[tokio::test(start_paused = true)]
