@@ -167,12 +167,7 @@ async fn run(cli: &Cli) -> u8 {
         Ok(()) => 0,
         Err(error) => {
             let style = Style::of(&std::io::stderr());
-            let mut message = format!("{} {error:#}", style.bad("error:"));
-            if let Some(namespace) = &cli.connection.namespace {
-                message = failure::with_namespace(&message, namespace);
-            }
-
-            output::note!("{message}");
+            output::note!("{} {error:#}", style.bad("error:"));
             failure::code_of(&error)
         }
     }

@@ -21,8 +21,8 @@ pub(crate) const NO_REPOSITORY_ADVICE: &str = "Check spec.backend, including the
 /// For a location that cannot get a new repository. Neither engine recognizes the files of the other.
 pub(crate) const NOT_EMPTY_ADVICE: &str = "Delete nothing: the files may be a repository of another spec.engine. If they \
     are not, give the new repository a path or prefix of its own";
-pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: use a different backup, or run \
-    `kubectl holdfast backup POLICY`, which can repair the data if the volume still has it";
+pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: use a different backup, or take \
+    a new backup, which can repair the data if the volume still has it";
 
 /// The kind of failure. Callers branch on this, never on the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -29,7 +29,7 @@ use std::path::Path;
 /// The message for a repository that was connected before and is absent now.
 const REPOSITORY_LOST: &str = "The backups are gone: the storage no longer contains the repository. If its volume is not mounted, \
     or spec.backend or spec.engine was changed, correct that. Otherwise, an off-site copy may hold the backups. If \
-    there is none, run the commands that `kubectl holdfast doctor` prints.";
+    there is none, start a new repository, as the plugin's `doctor` command shows.";
 
 /// The failures that a cache volume can cause. kopia reports an error of that volume like one of the storage.
 const CACHE_FAILURES: [FailureClass; 4] = [

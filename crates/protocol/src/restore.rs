@@ -258,6 +258,13 @@ pub struct Lookup {
     pub passed_over: Option<Box<OtherSnapshot>>,
 }
 
+impl Lookup {
+    /// The `user@host` of each of [`Self::others`]. Neither a username nor a hostname can have a colon.
+    pub fn other_identities(&self) -> impl Iterator<Item = &str> {
+        self.others.iter().flat_map(|source| source.split(':').next())
+    }
+}
+
 /// A snapshot that a query does not select. Its texts are untrusted, and have at most [`EXAMPLE_LENGTH`] printable
 /// ASCII characters.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -298,8 +305,15 @@ pub enum Rejection {
     TargetNotEmpty,
     /// The target holds a repository.
     TargetIsRepository,
-    /// The target has the wrong volume mode, has too little room, or cannot be used as requested.
+    /// The target cannot be used as requested, for another cause than the next three. For each of those, the operator
+    /// adds a command to the message, because the mover does not know the names of the objects.
     TargetUnsuitable,
+    /// The target has too few free bytes or inodes.
+    TargetTooSmall,
+    /// The target cannot store a path of the backup.
+    PathTooLong,
+    /// The backup is of a block volume, and the target is a file system.
+    BackupIsImage,
     /// The Job's user may not write to the target.
     TargetDenied,
     /// The snapshot cannot be read, or cannot be restored as requested.

@@ -71,35 +71,10 @@ pub fn code_of(error: &anyhow::Error) -> u8 {
         .map_or(1, |failure| failure.code.number())
 }
 
-/// Adds `-n` to each of the plugin's commands that the message quotes in backticks and that selects no namespace.
-/// Such commands come from the messages of movers, which do not know the namespace.
-pub fn with_namespace(message: &str, namespace: &str) -> String {
-    let parts = message.split('`').enumerate().map(|(index, part)| {
-        let is_quoted = index % 2 == 1;
-        let is_command = is_quoted && part.starts_with("kubectl holdfast ");
-        if is_command && !part.split(' ').any(|word| ["-n", "-A"].contains(&word)) {
-            format!("{part} -n {namespace}")
-        } else {
-            part.to_owned()
-        }
-    });
-    parts.collect::<Vec<_>>().join("`")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use anyhow::Context as _;
-
-    #[test]
-    fn suggested_commands_keep_the_namespace() {
-        assert_eq!(
-            with_namespace("run `kubectl holdfast deletions -o wide` first", "shop"),
-            "run `kubectl holdfast deletions -o wide -n shop` first"
-        );
-        let complete = "`kubectl holdfast status -A`, `kubectl holdfast quota -n a` or `--to copy`";
-        assert_eq!(with_namespace(complete, "shop"), complete);
-    }
 
     #[test]
     fn failures_map_to_documented_exit_codes() {

@@ -23,7 +23,7 @@ use crate::backups::runs;
 use crate::backups::selection::Selection;
 use crate::client::clock;
 use crate::client::connect::Connection;
-use crate::client::{failure, objects};
+use crate::client::objects;
 use crate::commands::{backup, protect, quota, restore, rollback, undelete};
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check;
@@ -237,14 +237,14 @@ async fn wait_for_change(console: &Console, shown: Option<&str>) {
 fn action_row(action: &Action) -> Value {
     let transcript = action.task.transcript();
     let result = action.task.result();
-    let (state, output) = match (result, &action.namespace) {
-        (None, _) if transcript.needs_quota || transcript.obstacle.is_some() => {
+    let (state, output) = match result {
+        None if transcript.needs_quota || transcript.obstacle.is_some() => {
             ("Waiting", transcript.obstacle.clone().unwrap_or_default())
         }
-        (None, _) => ("Running", String::new()),
-        (Some(_), _) if transcript.needs_confirmation => ("Waiting", String::new()),
-        (Some(Ok(output)), _) => ("Succeeded", output),
-        (Some(Err(error)), namespace) => {
+        None => ("Running", String::new()),
+        Some(_) if transcript.needs_confirmation => ("Waiting", String::new()),
+        Some(Ok(output)) => ("Succeeded", output),
+        Some(Err(error)) => {
             let state = if error.0.is::<OutOfSight>() {
                 "Unknown"
             } else if transcript.has_result {
@@ -252,14 +252,7 @@ fn action_row(action: &Action) -> Value {
             } else {
                 "Failed"
             };
-            let text = error.to_string();
-            (
-                state,
-                namespace
-                    .as_ref()
-                    .map(|name| failure::with_namespace(&text, name))
-                    .unwrap_or(text),
-            )
+            (state, error.to_string())
         }
     };
 

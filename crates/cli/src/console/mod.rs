@@ -227,10 +227,6 @@ impl Console {
 }
 
 fn error_page(error: &anyhow::Error, params: &Params) -> Page {
-    let mut message = format!("{error:#}");
-    if let Ok(Some(namespace)) = params.namespace() {
-        message = failure::with_namespace(&message, namespace);
-    }
-
+    let message = format!("{error:#}");
     Page::new("error.html", json!({ "error": message, "back": params.back }))
 }

@@ -86,7 +86,7 @@ impl Connection {
                 Err(error) => return Err(failed(CONTEXT, &error)),
             };
             let advice = "Nothing was removed. Run `restic prune`. If it reports missing data, find the damaged backups \
-                          with `kubectl holdfast verify`, and delete them";
+                          with a verification, and delete them";
             Err(EngineError::explained(ErrorClass::Failed, CONTEXT, why, advice))
         })
     }

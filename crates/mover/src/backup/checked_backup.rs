@@ -200,6 +200,6 @@ fn beyond_repair(damage: &Damage) -> EngineError {
         ErrorClass::Damaged,
         "the backup needs damaged data that cannot be uploaded again",
         &damage.reason,
-        "No backup was saved. Start a new repository with the commands that `kubectl holdfast doctor` prints",
+        "No backup was saved. Start a new repository, as the plugin's `doctor` command shows",
     )
 }

@@ -55,7 +55,7 @@ impl PendingFile {
 }
 
 fn failed(why: impl Display) -> EngineError {
-    let advice = "List the backups with `kubectl holdfast snapshots`";
+    let advice = "List the backups with the plugin's `snapshots` command";
     EngineError::new(ErrorClass::Failed, "cannot read the backup", why, advice)
 }
 

@@ -5,7 +5,7 @@
 
 use crate::failure::{Failed, failure_of, incomplete, rejected};
 use crate::restore::preflight::{self, TargetState};
-use holdfast_engine::block::{ACCESS_ADVICE, Device, IMAGE, Image, is_device};
+use holdfast_engine::block::{ACCESS_ADVICE, Device, Image, is_device};
 use holdfast_engine::{ProgressCounter, Repository, Restored, SnapshotInfo, outage};
 use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::Failure;
@@ -30,12 +30,11 @@ pub(crate) fn applies(snapshot: &SnapshotInfo, item: &RestoreItem) -> Result<boo
     let is_image = volume.is_some_and(|volume| volume.is_block());
 
     match (is_image, is_device(Path::new(&item.to))) {
-        (true, false) => Err(unsuitable(
-            "the backup is of a block volume, but the target PVC has volumeMode Filesystem",
-            &format!(
-                "Restore into a PVC with volumeMode: Block, which spec.target.pvc creates, or get the file {IMAGE} \
-                 with `kubectl holdfast download POLICY PATH`"
-            ),
+        (true, false) => Err(rejected(
+            Rejection::BackupIsImage,
+            "the backup is of a block volume, but the target PVC has volumeMode Filesystem. Restore into a PVC with \
+             volumeMode: Block, which spec.target.pvc creates"
+                .to_owned(),
         )),
         (false, true) => Err(unsuitable(
             "the backup holds files, but the target PVC has volumeMode Block",

@@ -417,7 +417,7 @@ fn locate_missing(repository: &dyn Repository, id: &SnapshotId, item: &RestoreIt
     let advice = match newest.map(|info| crate::resolve::data_time(info).unwrap_or(info.start)) {
         Some(time) => format!(
             "The newest backup that has it is of {time:.0}: select it with --at {time:.0}. If it is in the recycle \
-             bin, `kubectl holdfast find POLICY PATH` shows its name"
+             bin, the plugin's `find` command shows its name"
         ),
         None => suggest_paths(&*reader, selected[0], &path)?,
     };

@@ -178,7 +178,7 @@ fn unsuitable_target_is_rejected_before_writing(engine: EngineKind) {
             &image,
             "directory",
             Existing::Replace,
-            unsuitable,
+            Rejection::BackupIsImage,
             "has volumeMode Filesystem",
         ),
         (

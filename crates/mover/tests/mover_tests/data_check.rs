@@ -54,7 +54,7 @@ fn missing_pack_refuses_the_rollback_and_is_not_reused_by_the_safety_backup(engi
     item.data_check = Some(DataCheck::Exists);
     let run = fixture.run(Operation::Restore { item });
     assert_refused(&fixture, &run, FailureClass::SnapshotsDamaged);
-    assert!(run.cause().contains("holdfast backup") && !run.cause().contains("ignoreErrors"));
+    assert!(run.cause().contains("take a new backup") && !run.cause().contains("ignoreErrors"));
     assert_restorable(&fixture, &fixture.run(safety_backup(&fixture)));
 }
 

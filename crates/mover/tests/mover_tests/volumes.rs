@@ -486,7 +486,7 @@ fn merge_that_does_not_fit_is_refused(fixture: &Fixture, _: &TakenSnapshot) {
     let (_volume, taken) = SmallVolume::mount(fixture);
     fs::write(fixture.path("target/filler"), vec![8; 2 << 20]).unwrap();
     let item = named(fixture, &taken, "r", Existing::Replace, &["large"]);
-    assert_refused(fixture, item, Rejection::TargetUnsuitable);
+    assert_refused(fixture, item, Rejection::TargetTooSmall);
     succeed(fixture, rollback(fixture, &taken));
 }
 
@@ -499,7 +499,7 @@ fn restore_needs_the_inodes_that_it_does_not_free(fixture: &Fixture, _: &TakenSn
     }
     let taken = back_up(fixture, "many");
     let merge = named(fixture, &taken, "r", Existing::Replace, &[]);
-    assert_refused(fixture, merge, Rejection::TargetUnsuitable);
+    assert_refused(fixture, merge, Rejection::TargetTooSmall);
     succeed(fixture, rollback(fixture, &taken));
 }
 

@@ -88,7 +88,7 @@ pub async fn admit(ctx: &Context, view: &SnapshotView, inputs: &BackupInputs) ->
             // Nobody should delete data because of a charge that may be too high.
             let verdict = if reason == RejectReason::UsageEstimated {
                 "The usage is an estimate that can be too high. Wait a few minutes until Holdfast has measured it. If \
-                 the estimate remains, check that the repositories are ready.".to_owned()
+                 the estimate remains, a repository has a problem, which `kubectl holdfast doctor` reports.".to_owned()
             } else if view.is_safety_backup() {
                 // Its allowance is at least one limit's worth.
                 let limits = quota.limits(&namespace).into_iter();

@@ -369,7 +369,7 @@ impl Facts<'_> {
             ),
             Obstacle::Unmeasured => (
                 "Delete nothing yet: Holdfast is measuring the backups, and then says here what makes room.",
-                " If this message remains after a few minutes, check that the repositories are ready."
+                " If this message remains after a few minutes, a repository has a problem, which `kubectl holdfast doctor` reports."
                     .to_owned(),
             ),
             Obstacle::Bin => (

@@ -446,6 +446,39 @@ fn snapshots_under_another_identity_prevent_an_empty_volume() {
 }
 
 #[test]
+fn hint_of_a_rejection_becomes_a_command_for_the_backup_and_its_namespace() {
+    let refusal = |why: &str, spec: Value| {
+        let mut status = resolved_status();
+        status["resolved"]["snapshotRef"] = json!({ "name": "nightly" });
+        let mut facts = facts(spec, status);
+        let why = serde_json::from_value(json!(why)).unwrap();
+        let result = OperationResult::Restore(RestoreResult::Rejected { why });
+        facts.job = Some(ended(result, Some(FailureClass::OperationFailed)));
+        format!("{:?}", decide(&facts, at(5)))
+    };
+    for (why, command) in [
+        (
+            "TargetTooSmall",
+            "restore snapshot/nightly --to NEW-PVC --size SIZE",
+        ),
+        ("PathTooLong", "cat snapshot/nightly PATH"),
+        ("BackupIsImage", "download snapshot/nightly disk.img"),
+    ] {
+        let step = refusal(why, json!({}));
+        assert!(
+            step.contains(&format!("`kubectl holdfast {command} -n a`")),
+            "{step}"
+        );
+        assert!(step.starts_with("Fail(TargetUnsuitable"), "{step}");
+    }
+
+    // The Restore's namespace may have another Snapshot with this name.
+    let foreign = json!({ "source": { "snapshotRef": { "name": "nightly", "namespace": "b" } } });
+    let step = refusal("PathTooLong", foreign);
+    assert!(step.contains("cat snapshot/nightly PATH -n b`"), "{step}");
+}
+
+#[test]
 fn restore_job_results_map_to_steps() {
     let end = |result: OperationResult, class: Option<FailureClass>| {
         let mut facts = facts(json!({}), resolved_status());

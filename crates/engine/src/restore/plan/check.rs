@@ -334,12 +334,11 @@ impl Checks<'_> {
             return Ok(());
         }
 
-        let problem = "a path in the backup is too long for the target volume";
-        let remedy = format!(
-            "Name the other files with --path (spec.selection), and read this one with \
-             `kubectl holdfast cat SOURCE PATH`: /{}",
+        let problem = format!(
+            "a path in the backup is too long for the target volume: \"/{}\"",
             crate::files::typable(path)
         );
-        Err(PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy))
+        let remedy = "Name the other files with --path (spec.selection)";
+        Err(PlanError::rejected(Rejection::PathTooLong, problem, remedy))
     }
 }

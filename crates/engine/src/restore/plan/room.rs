@@ -461,8 +461,6 @@ fn recorded_savings(snapshot: &SnapshotInfo) -> Option<Savings> {
     })
 }
 
-const LARGER_PVC: &str = "restore into a larger one with `kubectl holdfast restore snapshot/NAME --to NEW-PVC --size SIZE` (spec.target.pvc)";
-
 fn no_room(needed: u64, free: u64, explanation: &str) -> PlanError {
     let missing = needed.saturating_sub(free);
     let problem = format!(
@@ -472,8 +470,8 @@ fn no_room(needed: u64, free: u64, explanation: &str) -> PlanError {
         units::bytes(free),
     );
     let mebibytes = missing.div_ceil(1 << 20);
-    let remedy = format!("Expand the PVC by at least {mebibytes}Mi, or {LARGER_PVC}");
-    PlanError::rejected(Rejection::TargetUnsuitable, problem, remedy)
+    let remedy = format!("Expand the PVC by at least {mebibytes}Mi");
+    PlanError::rejected(Rejection::TargetTooSmall, problem, remedy)
 }
 
 fn no_inodes(needed: u64, free: u64) -> PlanError {
@@ -481,11 +479,7 @@ fn no_inodes(needed: u64, free: u64) -> PlanError {
         "the target volume has too few inodes: the restore needs {needed} more than it frees, but only {free} are \
          available"
     );
-    PlanError::rejected(
-        Rejection::TargetUnsuitable,
-        problem,
-        format!("Expand the PVC, or {LARGER_PVC}"),
-    )
+    PlanError::rejected(Rejection::TargetTooSmall, problem, "Expand the PVC")
 }
 
 #[cfg(test)]

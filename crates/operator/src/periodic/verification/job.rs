@@ -136,7 +136,7 @@ fn usable_repository(
         let state = if repository.spec.suspend {
             "suspended. Resume it"
         } else {
-            "not connected. Its condition Ready has the cause"
+            "not connected. `kubectl holdfast doctor` reports the cause and its fix"
         };
         let message = format!("Cannot verify backups: {} is {state}.", repository.key);
         return Err(blocked(Reason::RepositoryNotReady, message));

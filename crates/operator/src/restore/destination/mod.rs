@@ -32,6 +32,7 @@ use crate::jobs::{Mover, StartError, Workloads, blocked};
 use holdfast_api::restore::{NewPvc, PvcIdentity, PvcRef, RestoreTarget, TargetStatus};
 use holdfast_api::terminating::TerminatingPvc;
 use holdfast_api::{Restore, names};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::work::Operation;
@@ -280,9 +281,11 @@ impl Target<'_> {
         if let Self::ExistingPvc(existing) = self {
             let message = format!(
                 "spec.target.pvcRef is not available with central movers, which cannot mount the existing PVC {}. \
-                 Restore into a new PVC with spec.target.pvc, or with `kubectl holdfast restore \
-                 NAME --to NEW-PVC`.",
-                existing.name
+                 Restore into a new PVC with spec.target.pvc, or with `{}`.",
+                existing.name,
+                Command::new("restore snapshot/NAME")
+                    .option("--to", "NEW-PVC")
+                    .namespace(facts.namespace())
             );
             return Some(RestoreStep::Fail(RestoreReason::TargetUnsuitable, message));
         }

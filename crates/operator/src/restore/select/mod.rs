@@ -18,11 +18,12 @@ use crate::jobs::volumes::recorded;
 use holdfast_api::names;
 use holdfast_api::restore::{Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, duration};
+use holdfast_core::command::Command;
 use holdfast_core::history::Entry;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::{Missing, MissingFacts, RestoreReason, missing};
 use holdfast_protocol::ids::RepositoryId;
-use holdfast_protocol::restore::{OtherSnapshot, ResolvedSnapshot, RestoreResult};
+use holdfast_protocol::restore::{Lookup, OtherSnapshot, ResolvedSnapshot, RestoreResult};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 
@@ -39,7 +40,7 @@ pub fn decide(facts: &RestoreFacts, now: Timestamp) -> RestoreStep {
         None => RestoreStep::Idle(Some(POLL_INTERVAL)),
         Some(SourceLookup::Pending(reason, message)) => RestoreStep::Wait(reason, message, POLL_INTERVAL),
         Some(SourceLookup::Rejected(reason, message)) => RestoreStep::Fail(reason, message),
-        Some(SourceLookup::Missing(problem)) => no_snapshot(facts, &problem, 0, &[], now),
+        Some(SourceLookup::Missing(problem)) => no_snapshot(facts, &problem, &Lookup::default(), now),
         Some(SourceLookup::Known(snapshot)) => RestoreStep::Select(snapshot),
         Some(SourceLookup::Query(query)) => match &facts.job {
             None => wait_without_lookup(facts, &query).unwrap_or_else(|| {
@@ -104,22 +105,25 @@ fn after_lookup(facts: &RestoreFacts, query: &Query, job: &MoverJob, now: Timest
     }
 
     // A copy, or a namesake in another cluster, starts empty. `doctor` then shows the candidate.
-    let passed_over = lookup.passed_over;
-    let has_moved = !query.is_copy && passed_over.iter().any(|other| other.other_cluster.is_none());
-    let mut candidate = passed_over.map(|other| format!("{} ({:.0})", other.identity, other.start_time));
-    lookup.others.extend(candidate.take_if(|_| has_moved));
+    let unrelated = lookup
+        .passed_over
+        .take_if(|other| query.is_copy || other.other_cluster.is_some());
 
     let problem = describe_mismatch(query, lookup.of_identity, lookup.oldest);
-    let mut step = no_snapshot(facts, &problem, lookup.of_identity, &lookup.others, now);
+    let mut step = no_snapshot(facts, &problem, &lookup, now);
     if let RestoreStep::Select(empty) = &mut step
         && !Outcome::NoData.is_approved(facts, None)
     {
         if let Some(cause) = &query.unlisted_elsewhere {
             return Outcome::NoData.request(facts, None, Reason::RepositoryNotReady.into(), cause);
         }
-        empty.passed_over = candidate;
+        empty.passed_over = unrelated.as_deref().map(describe_other);
     }
     step
+}
+
+fn describe_other(other: &OtherSnapshot) -> String {
+    format!("{} ({:.0})", other.identity, other.start_time)
 }
 
 /// Selects the `snapshot` that a lookup has found, unless a user must decide. `later` is from the same lookup.
@@ -218,16 +222,13 @@ fn reject_empty_snapshot(
     Some(Outcome::NoData.request(facts, None, RestoreReason::EmptySnapshot, &problem))
 }
 
-/// Applies `spec.policy` when none of the source's `backup_count` snapshots matches. `others` are sources that may be the same volume.
-fn no_snapshot(
-    facts: &RestoreFacts,
-    problem: &str,
-    backup_count: u64,
-    others: &[String],
-    now: Timestamp,
-) -> RestoreStep {
+/// Applies `spec.policy` when the `lookup` has found no snapshot. The other sources that it names may be the same volume.
+fn no_snapshot(facts: &RestoreFacts, problem: &str, lookup: &Lookup, now: Timestamp) -> RestoreStep {
+    let backup_count = lookup.of_identity;
+    let mut others = lookup.others.clone();
+    others.extend(lookup.passed_over.as_deref().map(describe_other));
     let has_data = (backup_count > 0 || !others.is_empty()) && !Outcome::NoData.is_approved(facts, None);
-    let suffix = match others {
+    let suffix = match others[..] {
         [] => String::new(),
         _ => format!("; backups exist for {}", others.join(", ")),
     };
@@ -260,20 +261,21 @@ fn no_snapshot(
             }
         }
         Missing::Fail => {
+            let list = Command::new("snapshots").namespace(facts.source_namespace());
             let remedy = if backup_count > 0 {
-                "List them with `kubectl holdfast snapshots`, and choose one by its time or name."
+                &format!("List them with `{list}`, and choose one by its time or name.")
             } else if facts.restore.labels().contains_key(names::RESTORE_TEST_LABEL) {
                 "Take a backup first."
             } else if policy.on_missing_snapshot.is_some() {
                 // A new backup would store the data that the user wants to replace.
-                "If `kubectl holdfast snapshots` lists a backup of another source or repository, choose it by its name."
+                &format!("If `{list}` lists a backup of another source or repository, choose it by its name.")
             } else {
                 "Create a new Restore once a backup exists, or with spec.policy.onMissingSnapshot: Continue to \
                  proceed without data."
             };
             RestoreStep::Fail(RestoreReason::SnapshotMissing, format!("{problem}. {remedy}"))
         }
-        Missing::HasData => prevent_empty_volume(facts, &problem, backup_count, others),
+        Missing::HasData => prevent_empty_volume(facts, &problem, lookup),
         Missing::Continue => RestoreStep::Select(Box::new(ResolvedRestore {
             resolution: Resolution::NoSnapshot,
             pinned_at: now,
@@ -282,13 +284,8 @@ fn no_snapshot(
     }
 }
 
-fn prevent_empty_volume(
-    facts: &RestoreFacts,
-    problem: &str,
-    backup_count: u64,
-    others: &[String],
-) -> RestoreStep {
-    if backup_count > 0 {
+fn prevent_empty_volume(facts: &RestoreFacts, problem: &str, lookup: &Lookup) -> RestoreStep {
+    if lookup.of_identity > 0 {
         let message = format!(
             "{problem}. The Restore does not proceed with an empty volume while the source has backups. \
              Correct offset, asOf or snapshotID in spec.source."
@@ -296,11 +293,8 @@ fn prevent_empty_volume(
         return RestoreStep::Fail(RestoreReason::SnapshotMissing, message);
     }
 
-    // Each of `others` starts with an identity, which a path or a time can follow.
-    let identities: Vec<_> = others
-        .iter()
-        .flat_map(|other| other.split([':', ' ']).next())
-        .collect();
+    let moved = lookup.passed_over.iter().map(|other| other.identity.as_str());
+    let identities: Vec<_> = lookup.other_identities().chain(moved).collect();
     let available: &[Entry] = match &facts.source {
         Some(SourceLookup::Query(query)) => &query.available,
         Some(_) | None => &[],
@@ -310,7 +304,10 @@ fn prevent_empty_volume(
         .rfind(|entry| identities.contains(&entry.identity.as_str()))
     {
         Some(newest) => newer::offer(facts, &newest.backup.name),
-        None => " `kubectl holdfast snapshots` lists their names.".to_owned() + &newer::offer(facts, "NAME"),
+        None => {
+            let list = Command::new("snapshots").namespace(facts.source_namespace());
+            format!(" `{list}` lists their names.{}", newer::offer(facts, "NAME"))
+        }
     };
 
     let problem = format!(

@@ -12,6 +12,7 @@ use crate::cache::views::RepositoryView;
 use crate::jobs::driver::interruption::Interruption;
 use crate::jobs::{MoverJob, NoResult, Output};
 use holdfast_api::restore::{RecordedUser, ResolvedRestore};
+use holdfast_core::command::Command;
 use holdfast_core::restore::{RestoreReason, may_restore};
 use holdfast_protocol::TARGET_VOLUME;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
@@ -206,6 +207,18 @@ fn rejected(
     message: String,
     snapshot: &ResolvedRestore,
 ) -> RestoreStep {
+    let backup = format!(
+        "snapshot/{}",
+        snapshot.snapshot_ref.as_ref().map_or("NAME", |it| &it.name)
+    );
+    let offer = |purpose: &str, command: Command| {
+        let command = command.namespace(facts.source_namespace());
+        RestoreStep::Fail(
+            RestoreReason::TargetUnsuitable,
+            format!("{message}. To {purpose}, run `{command}`"),
+        )
+    };
+
     match cause {
         // `onMissingSnapshot: Continue` does not apply, because the snapshot did exist.
         Rejection::SnapshotNotFound => {
@@ -218,6 +231,18 @@ fn rejected(
         }
         Rejection::TargetNotEmpty => RestoreStep::Fail(RestoreReason::TargetNotEmpty, message),
         Rejection::TargetIsRepository => RestoreStep::Fail(RestoreReason::TargetIsRepository, message),
+        Rejection::TargetTooSmall => offer(
+            "restore into a larger PVC instead (spec.target.pvc)",
+            Command::new("restore")
+                .arg(backup)
+                .option("--to", "NEW-PVC")
+                .option("--size", "SIZE"),
+        ),
+        Rejection::PathTooLong => offer("read that file", Command::new("cat").arg(backup).arg("PATH")),
+        Rejection::BackupIsImage => offer(
+            "get the image instead",
+            Command::new("download").arg(backup).arg("disk.img"),
+        ),
         Rejection::TargetUnsuitable => RestoreStep::Fail(RestoreReason::TargetUnsuitable, message),
         Rejection::TargetDenied => {
             RestoreStep::Fail(RestoreReason::TargetDenied, user::denied_message(facts, &message))

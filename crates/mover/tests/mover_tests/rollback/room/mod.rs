@@ -46,7 +46,7 @@ fn random(bytes: u64) -> Vec<u8> {
 
 #[track_caller]
 fn assert_refused(run: &Run) {
-    let why = Rejection::TargetUnsuitable;
+    let why = Rejection::TargetTooSmall;
     assert_eq!(result(run), &RestoreResult::Rejected { why }, "{}", run.message);
     assert!(run.cause().contains("Expand the PVC"), "{}", run.message);
 }
