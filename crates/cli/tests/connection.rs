@@ -337,6 +337,7 @@ fn init_prints_manifests_without_a_kubeconfig() -> Result<()> {
         .envs([("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "key")])
         .output()?;
     ensure!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("AWS_ACCESS_KEY_ID"));
     let list: serde_json::Value = serde_json::from_slice(&output.stdout)?;
     for (index, name) in ["backups-password", "backups-credentials", "backups"]
         .into_iter()

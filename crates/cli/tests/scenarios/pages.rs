@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use holdfast_api::names::{ALLOW_RESTORES_TO, BREAKDOWN, OPERATOR_NAMESPACE, QUOTA_COUNT, QUOTA_SIZE};
+use holdfast_api::names::{ALLOW_RESTORES_TO, BREAKDOWN, QUOTA_COUNT, QUOTA_SIZE};
 use holdfast_pages::{Command, Page, Place, Replay, Step, checkout};
 use holdfast_protocol::outcome::FailureClass;
 use jiff::Timestamp;
@@ -246,14 +246,11 @@ impl Wiki {
         }
 
         let after = |flag: &str| words.iter().position(|word| word == flag).map(|at| at + 1);
-        let namespace = after("-n").map_or(OPERATOR_NAMESPACE, |at| &words[at]);
-        let keys = json!({ "data": { "AWS_ACCESS_KEY_ID": "eA==", "AWS_SECRET_ACCESS_KEY": "eA==" } });
-        self.env.put(&format!("secrets/{namespace}/keys"), keys);
-
+        crate::commands::init::recovery_tests::HAS_KEYS.set(true);
         if let Some(at) = after("--password-file") {
             words[at] = self.password.path().display().to_string();
         }
-        shell_words::join(words) + " --credentials-secret keys"
+        shell_words::join(words)
     }
 
     async fn ok(&self, line: &str) {

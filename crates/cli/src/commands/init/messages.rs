@@ -7,7 +7,7 @@ use holdfast_api::{Repository, conditions, names};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::units;
-use k8s_openapi::api::core::v1::ResourceQuota;
+use k8s_openapi::api::core::v1::{ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 
@@ -122,10 +122,27 @@ pub fn summary(repository: &Repository) -> String {
     )
 }
 
+/// Names the environment variables whose values the Secret gets. A shell often has an administrator's key.
+pub fn copied_key(secret: &Secret) -> String {
+    let variables: Vec<_> = secret
+        .string_data
+        .iter()
+        .flatten()
+        .map(|(name, _)| name.as_str())
+        .collect();
+    format!(
+        "Secret {} gets a copy of {} from your environment. Anyone with the role edit in namespace {} can read it, so \
+         use a key that can access only these backups.\n",
+        secret.name_any(),
+        variables.join(" and "),
+        secret.namespace().unwrap_or_default()
+    )
+}
+
 pub fn saved_password(saved: anyhow::Result<PathBuf>) -> String {
     match saved {
         Ok(path) => format!(
-            "The password is saved on this computer. Keep a copy elsewhere too:\n    {}\n",
+            "The password is saved on this computer:\n    {}\n",
             path.display()
         ),
         Err(error) => format!("Warning: cannot save the password, so only its Secret has it: {error:#}\n"),

@@ -162,6 +162,9 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
             .create(connection, &plan.wanted, RequestMode::DryRun)
             .await?;
     }
+    if let Some(secret) = &plan.credentials {
+        flags.say(&messages::copied_key(secret))?;
+    }
     if let Some(holders) = target.key_holders(&plan.wanted, &connection.namespace) {
         flags.say(&format!("{holders}\n"))?;
     }

@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 
 use super::cluster::Mode;
 use super::target::{self, Target};
-use super::{Args, saved_password, secrets};
+use super::{Args, messages, saved_password, secrets};
 use crate::client::connect;
 use crate::protection::mover_resources;
 use crate::terminal::submit::DryRun;
@@ -58,7 +58,9 @@ pub fn preview(connection: &connect::Args, args: &Args) -> Result<String> {
         && args.credentials_secret.is_none()
     {
         let found = secrets::environment_credentials(namespace, &needed, args.existing)?;
-        new_secrets.push(found.ok_or_else(|| secrets::missing_credentials(&needed))?);
+        let secret = found.ok_or_else(|| secrets::missing_credentials(&needed))?;
+        flags.say(&messages::copied_key(&secret))?;
+        new_secrets.push(secret);
     }
 
     if let Some(holders) = target.key_holders(&repository, namespace) {

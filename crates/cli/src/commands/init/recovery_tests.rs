@@ -1,6 +1,7 @@
 //! Tests that what `init` sets up can be found and opened again: saved passwords, password files, prefixes and volumes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::env::VarError;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -16,6 +17,14 @@ const INIT: &str = "init s3://bucket/shop --credentials-secret keys";
 
 thread_local! {
     static DATA_DIR: RefCell<TempDir> = RefCell::new(TempDir::new().unwrap());
+    /// Whether the user's shell has the keys for S3.
+    pub static HAS_KEYS: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Replaces the user's environment in all tests of the plugin.
+pub fn var(name: &str) -> Result<String, VarError> {
+    let is_set = HAS_KEYS.get() && ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"].contains(&name);
+    is_set.then(|| "hunter2".to_owned()).ok_or(VarError::NotPresent)
 }
 
 /// Replaces the user's data directory in all tests of the plugin.
@@ -85,7 +94,8 @@ async fn generated_password_is_saved_and_opens_the_repository_in_a_new_cluster()
     let file = saved_files().remove(0);
     output
         .assert_has(file.to_str().unwrap())
-        .assert_has("Keep a copy elsewhere");
+        .assert_has("Store the password outside");
+    assert!(!output.text.contains("Keep a copy"), "{output}");
     assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     // Later versions must find the file.
     assert_eq!(file.file_name().unwrap(), "s3-bucket-shop-94049034");
@@ -396,4 +406,26 @@ async fn time_that_deletions_prints_selects_its_backup() {
     let row = listed.lines().find(|row| row.contains(&first)).unwrap();
     let time = row.split(' ').find(|cell| cell.ends_with('Z')).unwrap();
     env.ok("deletions").await.assert_has(time);
+}
+
+#[tokio::test(start_paused = true)]
+async fn init_says_that_it_copies_the_key_of_the_shell_and_who_can_read_it() {
+    let env = start().await;
+    HAS_KEYS.set(true);
+    for (line, namespace) in [
+        ("init s3://bucket/blog --name blog --dry-run -n shop", "shop"),
+        ("init s3://bucket/blog --name blog", "shop"),
+        ("init s3://bucket/all --name blog --cluster", "holdfast-system"),
+    ] {
+        let output = env.ok(line).await;
+        output
+            .assert_has("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from your environment")
+            .assert_has("Secret blog-credentials")
+            .assert_has(&format!("role edit in namespace {namespace}"));
+        assert!(!output.text.contains("hunter2"), "{output}");
+    }
+
+    for copies_nothing in [INIT, "init s3://bucket/blog --name blog"] {
+        assert!(!env.ok(copies_nothing).await.text.contains("AWS_ACCESS_KEY_ID"));
+    }
 }

@@ -1,6 +1,8 @@
 //! Builds and stores the Secrets with a repository's password and storage credentials.
 
 use std::collections::BTreeMap;
+#[cfg(not(test))]
+use std::env::var;
 use std::io::Read as _;
 use std::path::Path;
 
@@ -15,6 +17,8 @@ use kube::ResourceExt as _;
 use kube::api::ObjectMeta;
 
 use super::Args;
+#[cfg(test)]
+use super::recovery_tests::var;
 use crate::backups::runs;
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -176,7 +180,7 @@ pub fn environment_credentials(
 ) -> Result<Option<Secret>> {
     let keys = needed.required_keys.iter().chain(needed.optional_keys);
     let found: BTreeMap<String, String> = keys
-        .filter_map(|key| Some(((*key).to_owned(), std::env::var(key).ok()?)))
+        .filter_map(|key| Some(((*key).to_owned(), var(key).ok()?)))
         .filter(|(_, value)| !value.is_empty())
         .collect();
     if found.is_empty() {
