@@ -224,7 +224,7 @@ pub enum InvalidScan {
 }
 
 /// Chunks of one scan as they arrive, in any order.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Clone)]
 pub struct Assembly {
     bodies: BTreeMap<u32, Vec<u8>>,
     bytes: usize,

@@ -69,6 +69,8 @@ struct Scan {
     namespace: String,
     registered: Instant,
     assembly: Assembly,
+    /// Whether [`Results::finish`] was called, so that registering the ID again is for another Job.
+    is_finished: bool,
     /// The bytes of each chunk, by its number.
     sizes: BTreeMap<u32, usize>,
     /// One upload at a time per namespace, so that a tenant with a mover token cannot occupy all of [`MAX_BODIES`].
@@ -128,7 +130,7 @@ impl Results {
         }))
     }
 
-    /// Registers a scan whose Job runs in `namespace`. Registering again keeps the chunks received so far.
+    /// Registers a scan whose Job runs in `namespace`. Registering again keeps the chunks of an unfinished scan.
     ///
     /// # Errors
     /// If [`MAX_SCANS`] are registered, and no other namespace has enough of them to give one up.
@@ -142,7 +144,7 @@ impl Results {
         if let Some(known) = scans
             .known
             .get_mut(scan)
-            .filter(|known| known.namespace == namespace)
+            .filter(|known| known.namespace == namespace && !known.is_finished)
         {
             known.registered = now;
             return Ok(());
@@ -158,6 +160,7 @@ impl Results {
             namespace: namespace.to_owned(),
             registered: now,
             assembly: Assembly::default(),
+            is_finished: false,
             sizes: BTreeMap::new(),
             uploads: sibling.map_or_else(|| Arc::new(Semaphore::new(1)), |known| Arc::clone(&known.uploads)),
         };
@@ -165,7 +168,7 @@ impl Results {
         Ok(())
     }
 
-    /// Unregisters a scan and returns its listing.
+    /// Returns the listing of a scan. It stays until [`Self::forget`] or [`SCAN_TTL`], so that the caller can try again.
     ///
     /// # Errors
     /// If the chunks do not match the counts and digest from the termination message, for example after a
@@ -177,11 +180,15 @@ impl Results {
         snapshots: u64,
         digest: &str,
     ) -> Result<Vec<ListedSnapshot>, InvalidScan> {
-        let taken = self.scans().remove(scan);
-        match taken {
-            Some(scan) => scan.assembly.finish(chunks, snapshots, digest),
-            None => Err(InvalidScan::Missing(0, chunks)),
-        }
+        let mut scans = self.scans();
+        scans.expire(Instant::now());
+        let known = scans.known.get_mut(scan).ok_or(InvalidScan::Missing(0, chunks))?;
+        known.is_finished = true;
+
+        // Parsing a large listing must not hold up the uploads of others.
+        let assembly = known.assembly.clone();
+        drop(scans);
+        assembly.finish(chunks, snapshots, digest)
     }
 
     /// Unregisters a scan and discards its chunks.

@@ -85,6 +85,18 @@ fn expired_scans_free_their_memory() {
 }
 
 #[test]
+fn listing_can_be_read_again_and_does_not_mix_with_the_next_scan() {
+    let results = results();
+    for body in [b"[]".as_slice(), b"[ ]"] {
+        results.expect("scan", "a").expect("announced");
+        results.push("scan", "a", 0, body.to_vec()).expect("taken");
+        for _ in 0..2 {
+            assert_eq!(results.finish("scan", 1, 0, &digest([body])), Ok(Vec::new()));
+        }
+    }
+}
+
+#[test]
 fn the_number_of_scans_is_bounded() {
     let results = results();
     for n in 0..MAX_SCANS {
@@ -92,7 +104,7 @@ fn the_number_of_scans_is_bounded() {
     }
     assert_eq!(results.expect("one more", "a"), Err(TooManyScans));
     assert!(results.expect("0", "a").is_ok(), "known ones stay");
-    assert!(results.finish("0", 1, 0, "").is_err(), "finishing frees a slot");
+    results.forget("0");
     assert!(results.expect("one more", "a").is_ok());
 }
 
@@ -166,6 +178,7 @@ proptest::proptest! {
         if let Ok(listing) = results.finish("scan", count, snapshots, &sum) {
             assert_eq!(listing.len() as u64, snapshots);
         }
+        results.forget("scan");
         assert_eq!(results.scans().bytes, 0);
     }
 }

@@ -12,7 +12,7 @@ use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, MoverJob, Owner, StartError, UNEXPECTED_RESULT, short_hash};
 use crate::repository_state::scan::{self, ConnectionSettings, ScanRequest};
 use crate::repository_state::storage::Address;
-use crate::repository_state::{access, binned, status};
+use crate::repository_state::{access, binned, lock, status};
 use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
 use holdfast_api::repository::{ConnectionStatus, Create, MaintenanceOwner, StorageStats, StoredSize};
@@ -77,11 +77,7 @@ pub async fn apply(
             Ok(POLL)
         }
         RepositoryStep::List(request) => start_scan(ctx, facts, &request).await,
-        RepositoryStep::Listed(job) => {
-            record_scan(ctx, facts, &job).await?;
-            jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
-            Ok(Next::AwaitChange)
-        }
+        RepositoryStep::Listed(job) => finish_scan(ctx, facts, &job).await,
     }
 }
 
@@ -398,7 +394,16 @@ async fn start_scan(ctx: &Context, facts: &RepositoryFacts, request: &ScanReques
     Ok(POLL)
 }
 
-async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> Result<(), Error> {
+/// Records the result of a list Job, and deletes the Job. The listing is discarded last, because any step may be retried.
+async fn finish_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> Result<Next, Error> {
+    // The cache may still show a Job whose listing was applied and discarded, which is no failure.
+    let latest = lock::get_job(ctx, &job.job.key()).await?;
+    if latest
+        .is_none_or(|latest| latest.uid() != job.job.uid() || latest.metadata.deletion_timestamp.is_some())
+    {
+        return Ok(Next::AwaitChange);
+    }
+
     let request = ScanRequest {
         requested: job.job.annotation(names::SCAN_REQUEST).map(str::to_owned),
         due: job.job.annotation(names::SCAN_DUE).map(str::to_owned),
@@ -428,7 +433,6 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
         }
         Err(cause) => Err(cause.to_string()),
     };
-    ctx.results.forget(&id);
 
     // Without a creation time the scan counts as older than every Snapshot, so it removes nothing.
     let created = job.job.metadata.creation_timestamp.as_ref();
@@ -438,7 +442,10 @@ async fn record_scan(ctx: &Context, facts: &RepositoryFacts, job: &MoverJob) -> 
         Err(cause) => catalog::record_failure(ctx, &facts.view, &request, &cause).await?,
     }
 
-    record_stored_size(ctx, facts, job).await
+    record_stored_size(ctx, facts, job).await?;
+    jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
+    ctx.results.forget(&id);
+    Ok(Next::AwaitChange)
 }
 
 /// Records the size of the repository's storage, if the list Job has measured it.

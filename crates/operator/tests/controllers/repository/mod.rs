@@ -288,6 +288,24 @@ async fn rejected_scan_job_is_reported_and_retried_after_a_delay() {
 }
 
 #[tokio::test]
+async fn scan_job_that_only_the_cache_still_has_is_not_recorded_again() {
+    let fixture = Fixture::new(10);
+    fixture.set_results_endpoint();
+    fixture.connects().await;
+    fixture.server.edit(&repository_path(), |r| {
+        r["metadata"]["annotations"][holdfast_api::names::SCAN_REQUESTED_AT] = json!("now");
+    });
+    fixture.reconcile_repository().await;
+    let job = format!("{JOBS}/nas-list");
+    let listed = json!({ "listed": { "snapshots": 0, "chunks": 1, "digest": "" } });
+    fixture.end(&job, &json!({ "version": 1, "result": listed }).to_string(), true);
+    fixture.server.remove_uncached(&job);
+
+    fixture.reconcile_repository().await;
+    assert_eq!(fixture.nas()["status"]["catalog"]["lastError"], Value::Null);
+}
+
+#[tokio::test]
 async fn scan_that_finds_the_repository_gone_starts_a_probe() {
     for (class, is_probed) in [("RepositoryNotInitialized", true), ("OperationFailed", false)] {
         let fixture = Fixture::new(10);
