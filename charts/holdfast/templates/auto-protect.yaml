@@ -23,7 +23,7 @@ rules:
     resources: [namespaces]
     verbs: [get, list]
   - apiGroups: [""]
-    resources: [persistentvolumeclaims, pods, resourcequotas]
+    resources: [persistentvolumeclaims, pods, resourcequotas, services]
     verbs: [list]
   - apiGroups: [apps]
     resources: [daemonsets, deployments, statefulsets]
@@ -33,5 +33,5 @@ rules:
     verbs: [list]
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
-    verbs: [get, list]
+    verbs: [list]
 {{- end }}

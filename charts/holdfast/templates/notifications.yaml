@@ -39,7 +39,7 @@ rules:
     resources: [backupstores]
     verbs: [list]
   - apiGroups: [""]
-    resources: [namespaces, persistentvolumeclaims, resourcequotas]
+    resources: [namespaces, persistentvolumeclaims, resourcequotas, services]
     verbs: [list]
   # Find unfinished rollbacks.
   - apiGroups: [apps]

@@ -109,10 +109,10 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create]
-  # Check that a restore's temporary PVC fits.
+  # Check that a restore's temporary PVC fits, and that finished Jobs do not fill a quota.
   - apiGroups: [""]
     resources: [resourcequotas]
-    verbs: [list]
+    verbs: [list, watch]
   # Remove the owner of a new PVC before it gets its volume, and record restores. Restricted by policies/volumes.yaml.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
@@ -143,10 +143,10 @@ rules:
     resources: [volumesnapshotcontents]
     verbs: [create]
   {{- end }}
-  # Read volumeBindingMode, the provisioner and its parameters, and find the default class.
+  # Read volumeBindingMode, the provisioner and its parameters, find the default class, and summarize the classes for tenants.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
-    verbs: [get, list]
+    verbs: [get, list, watch]
   # Create the movers' ServiceAccount in each namespace. It has no permissions.
   - apiGroups: [""]
     resources: [serviceaccounts]

@@ -31,7 +31,7 @@ rules:
     resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules, snapshots, restores, maintenances,
       repositoryreplications, deletedsnapshots]
     verbs: [get, list, watch]
-  # Shows a tenant which ClusterRepositories the namespace may use.
+  # Shows a tenant which ClusterRepositories the namespace may use, and what the StorageClasses can do.
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [holdfast-repositories]
@@ -56,6 +56,7 @@ rules:
     verbs: [patch]
 ---
 # `kubectl holdfast protect` chooses how to read a volume from these cluster-scoped objects, which no RoleBinding can grant.
+# StorageClasses can hold passwords, so the operator summarizes them in the ConfigMap holdfast-repositories instead.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -66,9 +67,6 @@ rules:
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshotclasses]
     verbs: [list]
-  - apiGroups: [storage.k8s.io]
-    resources: [storageclasses]
-    verbs: [get, list]
 {{- with include "holdfast.pluginUsers" . }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodSpec
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt as _;
 use kube::core::ObjectMeta;
+use std::collections::BTreeMap;
 
 /// The annotation with which a pod tells kubectl its main container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -24,6 +25,8 @@ pub struct Application {
     pub created_at: Option<Time>,
     /// The name of the main container, if the pod declares one.
     pub default_container: Option<String>,
+    /// The labels of the pods.
+    pub labels: BTreeMap<String, String>,
     pod: PodSpec,
     /// The names of a StatefulSet's claim templates.
     claim_templates: Vec<String>,
@@ -31,14 +34,16 @@ pub struct Application {
 
 impl Application {
     fn new(kind: &'static str, owner: ObjectMeta, template: PodTemplateSpec) -> Self {
+        let metadata = template.metadata.unwrap_or_default();
         Self {
             kind,
             namespace: owner.namespace,
             name: owner.name.unwrap_or_default(),
             created_at: owner.creation_timestamp,
-            default_container: template
-                .metadata
-                .and_then(|pod| pod.annotations?.remove(DEFAULT_CONTAINER)),
+            default_container: metadata
+                .annotations
+                .and_then(|mut all| all.remove(DEFAULT_CONTAINER)),
+            labels: metadata.labels.unwrap_or_default(),
             pod: template.spec.unwrap_or_default(),
             claim_templates: Vec::new(),
         }

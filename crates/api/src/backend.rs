@@ -456,6 +456,15 @@ impl<'a> Storage<'a> {
         }
     }
 
+    /// The `host` or `host:port` of an S3, SFTP or WebDAV server. `None` for a cloud's own service.
+    #[must_use]
+    pub fn server(self) -> Option<String> {
+        match self.remote()? {
+            remote if remote.is_directory => Some(remote.bucket.to_string()),
+            _ => self.s3()?.host().map(str::to_owned),
+        }
+    }
+
     /// The parts of the address that [`Self::location`] does not display: the endpoint, or the path on the volume.
     #[must_use]
     pub fn address_details(self) -> Option<&'a str> {

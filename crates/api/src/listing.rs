@@ -42,6 +42,9 @@ pub struct UsableRepository {
     pub cache: RepositoryCache,
     /// Whether the namespace's backups all have Snapshots.
     pub listing: Listing,
+    /// Its [`crate::backend::Storage::server`], only if that is named like a Service of this namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<String>,
 }
 
 /// The settings of a repository that decide whether its backups gain from a persistent cache, and how large that is

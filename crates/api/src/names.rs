@@ -361,6 +361,8 @@ pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 pub const REPOSITORIES_CONFIG_MAP: &str = "holdfast-repositories";
 /// The key in [`REPOSITORIES_CONFIG_MAP`] whose value is a JSON array of [`crate::listing::UsableRepository`].
 pub const REPOSITORIES_KEY: &str = "clusterRepositories";
+/// The key in [`REPOSITORIES_CONFIG_MAP`] whose value is a JSON array of [`crate::class_summary::ClassSummary`].
+pub const STORAGE_CLASSES_KEY: &str = "storageClasses";
 
 /// Standard label for the tool that manages an object.
 pub const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";

@@ -3,7 +3,6 @@
 
 use crate::restore::{NewPvc, RecordedVolume};
 use holdfast_core::restore::pvc_size_for;
-use k8s_openapi::api::storage::v1::StorageClass;
 
 /// A backup from a newer cluster can record another mode, for which the API server would reject the PVC.
 const ACCESS_MODES: [&str; 4] = [
@@ -43,17 +42,18 @@ impl RecordedVolume {
 
 impl NewPvc {
     /// Fills the unset fields for a backup of `bytes` logical bytes. Only the class can stay unset, which selects the
-    /// cluster's default. `class` is the recorded StorageClass, if it exists. `to_bytes` parses a Kubernetes quantity.
+    /// cluster's default. `provisioner` is that of the recorded StorageClass, if it exists.
+    /// `to_bytes` parses a Kubernetes quantity.
     #[must_use]
     pub fn with_defaults(
         &self,
         recorded: &RecordedVolume,
-        class: Option<&StorageClass>,
+        provisioner: Option<&str>,
         bytes: i64,
         to_bytes: impl Fn(&str) -> Option<i64>,
     ) -> Self {
         let mut new = self.clone();
-        let provisions = class.is_some_and(|class| class.provisioner != "kubernetes.io/no-provisioner");
+        let provisions = provisioner.is_some_and(|name| name != "kubernetes.io/no-provisioner");
         if provisions && new.storage_class_name.is_none() {
             new.storage_class_name.clone_from(&recorded.storage_class_name);
         }

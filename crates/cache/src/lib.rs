@@ -388,14 +388,12 @@ impl Cache {
         self.read().namespaces.get(name).cloned()
     }
 
-    /// How many namespaces satisfy a predicate.
+    /// The names of the namespaces that match a predicate.
     #[must_use]
-    pub fn count_namespaces(&self, allowed: impl Fn(&str, &NamespaceView) -> bool) -> usize {
-        self.read()
-            .namespaces
-            .iter()
-            .filter(|(name, view)| allowed(name, view))
-            .count()
+    pub fn namespace_names(&self, wanted: impl Fn(&str, &NamespaceView) -> bool) -> Vec<String> {
+        let state = self.read();
+        let matching = state.namespaces.iter().filter(|(name, view)| wanted(name, view));
+        matching.map(|(name, _)| name.clone()).collect()
     }
 
     /// A Job managed by Holdfast.

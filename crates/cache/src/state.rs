@@ -16,6 +16,7 @@ use crate::store::{Store, Stored};
 use crate::views::{JobView, RepositoryView, SnapshotView, allows};
 use crate::volumes::{self, VolumeView};
 use crate::{Dirty, Pending, recycle_bin, selection};
+use holdfast_api::own_pvc::OwnPvc;
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::terminating::TerminatingPvc;
@@ -588,9 +589,7 @@ impl State {
             AnyKey::Pvc(key) => {
                 self.set_pvc(key, None, None, dirty);
                 self.populators.remove(key);
-                let is_temporary =
-                    key.name.starts_with(names::PRIME_PREFIX) || key.name.ends_with(names::TEST_COPY_SUFFIX);
-                if is_temporary {
+                if let Some(OwnPvc::Prime | OwnPvc::TestCopy) = OwnPvc::of(&key.name) {
                     self.deleted_temporary_pvcs += 1;
                 }
             }

@@ -141,12 +141,7 @@ fn unknown_access_mode_is_not_requested() {
     let recorded = json!({ "storageClassName": "fast", "accessModes": ["ReadWriteOncePerZone"] });
     let recorded = serde_json::from_value(recorded).unwrap();
 
-    let new = holdfast_api::restore::NewPvc::default().with_defaults(
-        &recorded,
-        Some(&Default::default()),
-        1,
-        |_| None,
-    );
+    let new = holdfast_api::restore::NewPvc::default().with_defaults(&recorded, Some("disk"), 1, |_| None);
 
     assert_eq!(new.storage_class_name.as_deref(), Some("fast"));
     assert_eq!(new.access_modes, ["ReadWriteOnce"]);

@@ -13,6 +13,7 @@ use holdfast_cache::views::allows;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
 use kube::{Api, ResourceExt as _};
+use serde::de::DeserializeOwned;
 
 use crate::client::any_object::AnyObject;
 use crate::client::connect::{self, Connection, RequestInfo};
@@ -65,11 +66,16 @@ pub fn may_use(
 /// # Errors
 /// If the request fails for another reason.
 pub async fn usable_repositories(connection: &Connection) -> Result<Option<Vec<UsableRepository>>> {
+    published(connection, REPOSITORIES_KEY).await
+}
+
+/// Reads one key of the ConfigMap that [`usable_repositories`] describes.
+pub async fn published<T: DeserializeOwned>(connection: &Connection, key: &str) -> Result<Option<T>> {
     let found = match objects::find::<ConfigMap>(connection, REPOSITORIES_CONFIG_MAP).await {
         Err(error) if failure::is_forbidden(&error) => None,
         found => found?,
     };
-    Ok(found.and_then(|found| serde_json::from_str(found.data?.get(REPOSITORIES_KEY)?).ok()))
+    Ok(found.and_then(|found| serde_json::from_str(found.data?.get(key)?).ok()))
 }
 
 /// `None` if the repository cannot be read. Tenants may not read a ClusterRepository.

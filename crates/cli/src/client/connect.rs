@@ -246,7 +246,7 @@ impl<'a> RequestInfo<'a> {
             ("get" | "list", Some(_)) => {
                 "ask an administrator for the ClusterRole view, or choose another namespace with -n"
             }
-            ("get" | "list", None) if matches!(self.plural, "storageclasses" | "volumesnapshotclasses") => {
+            ("get" | "list", None) if self.plural == "volumesnapshotclasses" => {
                 "ask an administrator to add you to the Helm value rbac.pluginUsers"
             }
             ("get" | "list", None) => "ask an administrator for the ClusterRole holdfast-view",

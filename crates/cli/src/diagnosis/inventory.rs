@@ -19,14 +19,14 @@ use holdfast_api::{ClusterRepository, RepositoryReplication, Snapshot, SnapshotP
 use holdfast_cache::history::LiveObjects;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::{Deployment, StatefulSet};
-use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota, Secret, Service};
 use kube::api::ListParams;
 use kube::{Api, Resource as _, ResourceExt as _};
 use serde::Serialize;
 
-use super::health;
 use super::index::Index;
 use super::operator::Operator;
+use super::{health, servers};
 use crate::backups::quota::Limit;
 use crate::backups::{catalog, history, snapshots};
 use crate::client::any_object::{AnyObject, Typed};
@@ -80,6 +80,8 @@ pub struct Inventory {
     /// The Deployments and StatefulSets. Across all namespaces, only those that a restore test, a rollback or a
     /// PVC may concern.
     pub applications: Vec<Application>,
+    /// The Services through which repositories are reached, with those repositories.
+    pub servers: Vec<(Service, Vec<ObjectName>)>,
     pub restore_tests: Vec<RestoreTest>,
     /// The workloads whose rollback is unfinished. [`Self::read_for_report`] omits those whose command is known to run.
     pub rollbacks: Vec<Unfinished>,
@@ -232,6 +234,7 @@ impl Inventory {
         }
 
         this.read_workloads(connection, scope).await?;
+        this.read_servers(connection, scope).await?;
         if scope.selector.is_some() {
             this.drop_other_policies();
         }
@@ -338,6 +341,20 @@ impl Inventory {
             .await?;
         self.read_applications::<StatefulSet>(connection, scope, |workload| workload.spec.as_ref()?.replicas)
             .await
+    }
+
+    /// Fills [`Self::servers`].
+    async fn read_servers(&mut self, connection: &Connection, scope: &Scope) -> Result<()> {
+        let addresses = servers::addresses(self);
+        if !addresses.is_empty() && !self.pvcs.is_empty() {
+            let served = |service: &Service| servers::served_by(service, &addresses);
+            let listed = self.list_if_permitted(connection, scope, |service| !served(service).is_empty());
+            let services = listed.await?.into_iter().flatten();
+            self.servers = services
+                .map(|service| (service.clone(), served(&service)))
+                .collect();
+        }
+        Ok(())
     }
 
     /// Adds the workloads of one kind to [`Self::applications`] and [`Self::rollbacks`].

@@ -14,6 +14,7 @@ pub mod manifests;
 pub mod operator;
 mod remedies;
 pub mod report;
+pub mod servers;
 pub mod stopped;
 #[cfg(test)]
 mod tests;

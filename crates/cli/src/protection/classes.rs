@@ -1,27 +1,32 @@
-//! Reads the cluster's StorageClasses and VolumeSnapshotClasses, as far as the user may.
+//! Reads the cluster's StorageClasses and VolumeSnapshotClasses, as far as the user may. A user who may not list
+//! StorageClasses gets the summary that the operator publishes in the namespace.
 
 use anyhow::Result;
-use holdfast_api::drivers;
+use holdfast_api::class_summary::{ClassSummary, summarize};
+use holdfast_api::names::STORAGE_CLASSES_KEY;
 use http::StatusCode;
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::Api;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::{Api, ResourceExt as _};
 
+use crate::backups::catalog;
 use crate::client::connect::{self, Connection, RequestInfo};
 use crate::client::objects;
 
 /// Each list is `None` if the user may not read it.
 #[derive(Debug, Default)]
 pub struct Classes {
-    pub storage: Option<Vec<StorageClass>>,
+    pub storage: Option<Vec<ClassSummary>>,
     pub snapshot: Option<Vec<DynamicObject>>,
 }
 
 impl Classes {
     pub async fn read(connection: &Connection) -> Result<Self> {
         let storage = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
-            Ok(classes) => Some(classes),
-            Err(error) if RequestInfo::forbidden(&error) => None,
+            Ok(classes) => Some(summarize(&classes)),
+            Err(error) if RequestInfo::forbidden(&error) => {
+                catalog::published(connection, STORAGE_CLASSES_KEY).await?
+            }
             Err(error) => return Err(objects::failed("list", "storageclasses", None, error)),
         };
 
@@ -39,12 +44,9 @@ impl Classes {
     }
 
     /// The class of a new PVC with this `storageClassName`.
-    pub fn get(&self, name: Option<&str>) -> Option<&StorageClass> {
-        let all = self.storage.as_ref()?;
-        match name {
-            Some(name) => all.iter().find(|class| class.name_any() == name),
-            None => drivers::default_class(all),
-        }
+    pub fn get(&self, name: Option<&str>) -> Option<&ClassSummary> {
+        let mut all = self.storage.iter().flatten();
+        all.find(|class| name.map_or(class.is_default, |name| class.name == name))
     }
 
     /// Whether the class is known not to exist.
@@ -55,6 +57,6 @@ impl Classes {
     /// Why Holdfast must create no PVC with this `storageClassName`. The operator also enforces this for users who
     /// cannot see it.
     pub fn shared_directory(&self, name: Option<&str>) -> Option<String> {
-        drivers::shared_directory(self.get(name)?)
+        self.get(name)?.shared_directory.clone()
     }
 }

@@ -137,7 +137,7 @@ fn class_obstacle(name: &str, classes: &Classes) -> Option<String> {
             "Kubernetes cannot copy the in-tree or migrated volumes of StorageClass {name}"
         ));
     }
-    drivers::shared_directory(class).or_else(|| drivers::unusable_copy(class))
+    class.shared_directory.clone().or(class.unusable_copy.clone())
 }
 
 /// Whether the policy's copy method can read the PVCs. True if that depends on classes that the user may not list.

@@ -9,7 +9,6 @@ use holdfast_api::restore::{NewPvc, RecordedVolume};
 use holdfast_core::units;
 use holdfast_quota_core::amount;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
-use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt as _;
 
 use crate::client::connect::Connection;
@@ -70,8 +69,8 @@ impl Storage {
         })
     }
 
-    fn class(&self, name: Option<&str>) -> Option<&StorageClass> {
-        self.classes.get(Some(name?))
+    fn provisioner(&self, class: Option<&str>) -> Option<&str> {
+        Some(&self.classes.get(Some(class?))?.provisioner)
     }
 
     /// The PVC that a Restore creates for a backup of `bytes`. If the classes are unknown, the recorded one is assumed.
@@ -79,17 +78,17 @@ impl Storage {
         // The PVC's name does not affect its storage.
         let request = self.flags.request("", recorded);
         let recorded = recorded.cloned().unwrap_or_default();
-        let assumed = (self.classes.storage.is_none() && recorded.provisioned).then(StorageClass::default);
-        let class = self
-            .class(recorded.storage_class_name.as_deref())
-            .or(assumed.as_ref());
-        let mut new = request.with_defaults(&recorded, class, bytes.unwrap_or(0), |size| {
+        let assumed = (self.classes.storage.is_none() && recorded.provisioned).then_some("");
+        let provisioner = self
+            .provisioner(recorded.storage_class_name.as_deref())
+            .or(assumed);
+        let mut new = request.with_defaults(&recorded, provisioner, bytes.unwrap_or(0), |size| {
             amount::units(size).ok()
         });
 
         new.storage_class_name = new
             .storage_class_name
-            .or_else(|| Some(self.classes.get(None)?.name_any()));
+            .or_else(|| Some(self.classes.get(None)?.name.clone()));
         new
     }
 
@@ -187,7 +186,7 @@ impl Storage {
 
     /// A stand-in for the `new` PVC, for [`Self::copy_method`]. Returns `None` if its provisioner is unknown.
     pub fn planned_pvc(&self, new: &NewPvc) -> Option<PersistentVolumeClaim> {
-        let provisioner = self.class(new.storage_class_name.as_deref())?.provisioner.clone();
+        let provisioner = self.provisioner(new.storage_class_name.as_deref())?.to_owned();
         let mut pvc = PersistentVolumeClaim::default();
         pvc.annotations_mut()
             .insert(names::STORAGE_PROVISIONER.to_owned(), provisioner);

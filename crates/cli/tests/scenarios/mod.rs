@@ -28,6 +28,7 @@ mod long_backups;
 mod lost_disks;
 mod moved_workloads;
 mod moves;
+mod neighbors;
 mod new_location;
 mod off_site_copies;
 mod one_history;
@@ -54,6 +55,7 @@ mod sessions;
 mod shared_directories;
 mod stopped_backups;
 mod storage;
+mod storage_servers;
 mod tenant_isolation;
 pub mod terminating_pvcs;
 

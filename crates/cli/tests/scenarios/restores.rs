@@ -50,10 +50,12 @@ async fn copy_of_a_pvc_whose_class_was_removed_gets_the_default_class() {
     env.ok("backup wiki").await;
 
     env.ok("restore wiki --to copy --timeout 5m").await;
-    env.forbid("get", "storageclasses");
+    env.forbid("list", "storageclasses");
     env.ok("restore wiki --to tenant --timeout 5m").await;
+    env.forbid("get", "configmaps");
+    env.ok("restore wiki --to uninformed --timeout 5m").await;
 
-    for name in ["copy", "tenant"] {
+    for name in ["copy", "tenant", "uninformed"] {
         let pvc = env.get(&format!("persistentvolumeclaims/{name}"));
         assert_eq!(pvc["spec"]["storageClassName"], "standard");
     }

@@ -1,17 +1,24 @@
 //! Tells each namespace, in a ConfigMap, which ClusterRepositories it may use, the settings that the plugin needs, and whether
-//! their backups all have Snapshots (`docs/design/history.md#complete-lists`). No decision of the operator depends on the ConfigMap.
+//! their backups all have Snapshots (`docs/design/history.md#complete-lists`). It also summarizes the StorageClasses.
+//! No decision of the operator depends on the ConfigMap.
 
 use crate::cache::CachedNamespace;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use futures::StreamExt as _;
+use holdfast_api::class_summary::summarize;
 use holdfast_api::listing::{Listing, RepositoryCache, UsableRepository};
-use holdfast_api::names::{MANAGED_BY, MANAGED_BY_LABEL, REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY};
+use holdfast_api::names::{
+    MANAGED_BY, MANAGED_BY_LABEL, REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY, STORAGE_CLASSES_KEY,
+};
 use holdfast_runtime::queue::Next;
-use holdfast_runtime::read::find;
+use holdfast_runtime::read::{find, list};
 use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{Api, ListParams};
 use kube::core::{ObjectMeta, PartialObjectMeta};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,19 +34,22 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
     let api = ctx.api::<ConfigMap>(namespace);
     let existing = find(&api, REPOSITORIES_CONFIG_MAP).await?;
     let usable = ctx.cache.usable_repositories(namespace);
+    if existing.is_none() && usable.is_empty() {
+        return Ok(Next::AwaitChange);
+    }
+
     let shared = usable.iter().filter(|view| view.key.namespace().is_none());
     let entries: Vec<_> = shared.map(|view| describe(view, namespace)).collect();
-    let text = serde_json::to_string(&entries)?;
+    let classes = summarize(&list(&Api::all(ctx.client.clone()), &ListParams::default()).await?);
+    let data = BTreeMap::from([
+        (REPOSITORIES_KEY.to_owned(), serde_json::to_string(&entries)?),
+        (STORAGE_CLASSES_KEY.to_owned(), serde_json::to_string(&classes)?),
+    ]);
 
     let written = match existing {
-        None if usable.is_empty() => return Ok(Next::AwaitChange),
-        None => ctx.writer.create(&api, &config_map(text)).await,
-        Some(existing) if stored_text(&existing) == Some(&text) => return Ok(Next::AwaitChange),
-        Some(existing) => {
-            ctx.writer
-                .update(&existing, json!({ "data": { REPOSITORIES_KEY: text } }))
-                .await
-        }
+        None => ctx.writer.create(&api, &config_map(data)).await,
+        Some(existing) if has(&existing, &data) => return Ok(Next::AwaitChange),
+        Some(existing) => ctx.writer.update(&existing, json!({ "data": data })).await,
     };
 
     match written.map_err(Error::from) {
@@ -52,11 +62,13 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
     }
 }
 
-fn stored_text(config_map: &ConfigMap) -> Option<&String> {
-    config_map.data.as_ref()?.get(REPOSITORIES_KEY)
+fn has(config_map: &ConfigMap, data: &BTreeMap<String, String>) -> bool {
+    let stored = |key| config_map.data.as_ref()?.get(key);
+    data.iter().all(|(key, value)| stored(key) == Some(value))
 }
 
 fn describe(view: &RepositoryView, namespace: &str) -> UsableRepository {
+    let server = view.storage().server().map(|server| server.to_lowercase());
     UsableRepository {
         name: view.key.name().to_owned(),
         writable: !view.is_read_only(),
@@ -64,30 +76,34 @@ fn describe(view: &RepositoryView, namespace: &str) -> UsableRepository {
         pod_labels: view.mover_defaults().pod_labels.unwrap_or_default(),
         cache: RepositoryCache::from(&view.spec),
         listing: Listing::of(&view.status, namespace),
+        server: server.filter(|server| server.split(['.', ':']).skip(1).any(|part| part == namespace)),
     }
 }
 
-fn config_map(text: String) -> ConfigMap {
+fn config_map(data: BTreeMap<String, String>) -> ConfigMap {
     ConfigMap {
         metadata: ObjectMeta {
             name: Some(REPOSITORIES_CONFIG_MAP.to_owned()),
             labels: Some([(MANAGED_BY_LABEL.to_owned(), MANAGED_BY.to_owned())].into()),
             ..ObjectMeta::default()
         },
-        data: Some([(REPOSITORIES_KEY.to_owned(), text)].into()),
+        data: Some(data),
         ..ConfigMap::default()
     }
 }
 
-/// Requeues a namespace whenever its ConfigMap is edited or deleted. Never returns.
+/// Requeues a namespace whenever its ConfigMap is edited or deleted, and all if a StorageClass changes. Never returns.
 pub async fn watch(ctx: Arc<Context>) {
     // The operator's role allows a watch only with this selector.
     let selector = format!("metadata.name={REPOSITORIES_CONFIG_MAP}");
     let config = holdfast_runtime::watch::config(ctx.settings.streaming_lists).fields(&selector);
-    let mut changes = ctx.changes_with::<PartialObjectMeta<ConfigMap>>((), config);
-    while let Some(changed) = changes.next().await {
-        ctx.queues
-            .namespaces
-            .add(changed.metadata.namespace.unwrap_or_default());
+    let maps = ctx.changes_with::<PartialObjectMeta<ConfigMap>>((), config);
+    let maps = maps.map(|map| vec![map.metadata.namespace.unwrap_or_default()]);
+    let classes = ctx.changes::<PartialObjectMeta<StorageClass>>((), "");
+    let classes = classes.map(|_| ctx.cache.namespace_names(|_, _| true));
+
+    let mut changes = futures::stream::select(maps, classes).flat_map(futures::stream::iter);
+    while let Some(namespace) = changes.next().await {
+        ctx.queues.namespaces.add(namespace);
     }
 }

@@ -22,7 +22,6 @@ use crate::repository_state::{batch_log, lock, usage};
 use holdfast_core::deletion::{Withdraw, messages};
 use holdfast_core::purge::split::{self, CrashedJob, SplitState, SplitStep};
 use holdfast_core::reasons::Reason;
-use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_runtime::tasks::run_all;
 use jiff::Timestamp;
@@ -80,16 +79,7 @@ impl Reconciler<'_> {
             return Ok(());
         }
 
-        let output = jobs::driver::output::read(&ctx.client, &batch.job).await?;
-        ctx.last_success.record(ctx, &batch.job, &output);
-        if output
-            .outcome()
-            .is_ok_and(|outcome| matches!(outcome.result, OperationResult::ForeignFiles { .. }))
-        {
-            // This retains the cache's volume, which would be deleted with the Job.
-            jobs::observe(ctx, batch.job.clone()).await?;
-        }
-
+        let output = jobs::observe(ctx, batch.job.clone()).await?.output;
         let mut outcome = BatchOutcome::Failed;
         match interpret(batch.members.len(), &batch.unique_id, &output) {
             JobOutcome::Repository { reason, message } => {

@@ -96,10 +96,10 @@ pub async fn facts(
     // A read-only object deletes nothing, and is the usual way to restore into another namespace.
     shared.retain(|other| other.key != view.key && !other.is_read_only() && !view.is_read_only());
     let allowed_namespaces = view.allowed.as_ref().map(|allowed| {
-        let count = ctx
+        let names = ctx
             .cache
-            .count_namespaces(|name, ns| allows(allowed, name, &ns.labels));
-        u32::try_from(count).unwrap_or(u32::MAX)
+            .namespace_names(|name, ns| allows(allowed, name, &ns.labels));
+        u32::try_from(names.len()).unwrap_or(u32::MAX)
     });
 
     let bootstrap = find_job(ctx, &view, names::OP_BOOTSTRAP).await?;

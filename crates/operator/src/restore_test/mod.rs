@@ -9,6 +9,7 @@ use crate::context::{Context, Error};
 use crate::jobs::driver::limits;
 use crate::restore::{self, RestoreFacts, RestoreStep, SourceLookup};
 use holdfast_api::Restore;
+use holdfast_api::own_pvc::OwnPvc;
 use holdfast_api::restore::{Resolution, ResolvedRestore};
 use holdfast_api::restore_test::TestStatus;
 use holdfast_runtime::queue::Next;
@@ -119,9 +120,12 @@ fn ignore_other_pvcs(facts: &mut RestoreFacts, run: &Run) {
 /// Deletes the Job of a run. Garbage collection then deletes its pod and PVCs.
 async fn delete_job(ctx: &Context, job: &Job) -> Result<(), Error> {
     // A provisioner may have ignored the selector of a PVC, and given it a volume that no restore has checked.
-    crate::jobs::volumes::shared::keep_all(ctx).await?;
+    let namespace = job.namespace().unwrap_or_default();
+    let is_restored = |name: &str| matches!(OwnPvc::of(name), Some(OwnPvc::TestCopy | OwnPvc::Prime));
+    crate::jobs::volumes::shared::keep_all(ctx, |pvc| pvc.namespace == namespace && is_restored(&pvc.name))
+        .await?;
 
-    let api = ctx.api::<Job>(&job.namespace().unwrap_or_default());
+    let api = ctx.api::<Job>(&namespace);
     let uid = job.uid().unwrap_or_default();
     ctx.writer
         .delete(&api, &job.name_any(), &uid, None, PropagationPolicy::Background)

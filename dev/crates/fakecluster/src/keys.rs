@@ -19,7 +19,7 @@ const NAMESPACED: &[(&str, &str)] = &[
     (API_VERSION, "Restore Maintenance RepositoryReplication"),
     (
         "v1",
-        "Pod PersistentVolumeClaim Secret ConfigMap ServiceAccount ResourceQuota LimitRange Event",
+        "Pod PersistentVolumeClaim Secret ConfigMap Service ServiceAccount ResourceQuota LimitRange Event",
     ),
     ("apps/v1", "Deployment StatefulSet DaemonSet ReplicaSet"),
     ("batch/v1", "Job CronJob"),

@@ -28,7 +28,7 @@ impl Restrictions {
         !self.forbidden.contains(&(verb.to_owned(), plural.to_owned()))
             && (self.namespace.is_none()
                 // By default, the chart grants this to every user.
-                || matches!((verb, plural), ("list", "volumesnapshotclasses") | ("get" | "list", "storageclasses"))
+                || (verb, plural) == ("list", "volumesnapshotclasses")
                 || self.namespace.as_deref() == namespace)
     }
 }

@@ -195,3 +195,57 @@ async fn protect_works_for_a_user_who_may_not_list_storage_classes() {
     env.forbid("list", "storageclasses");
     assert_reads_live_volume(&env, "deployment/wiki", "file by file").await;
 }
+
+/// Takes from the user what a role in one namespace cannot grant.
+async fn become_tenant(env: &TestEnv) {
+    env.settle().await;
+    env.confine_to("shop");
+    env.forbid("get", "storageclasses");
+    env.forbid("list", "storageclasses");
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenant_learns_what_a_class_can_do_but_not_its_parameters_or_mount_options() {
+    let secret_name = json!({ "csi.storage.k8s.io/node-stage-secret-name": "hunter2-${pvc.name}" });
+    for (driver, parameters, cause) in [
+        (
+            "csi.example.com",
+            json!({ "subDir": "hunter2" }),
+            "parameter subDir",
+        ),
+        ("csi.example.com", secret_name, "node-stage-secret-name"),
+        (
+            "kubernetes.io/aws-ebs",
+            json!({ "password": "hunter2" }),
+            "in-tree",
+        ),
+    ] {
+        let env = on(driver, json!({})).await;
+        env.settle().await;
+        let class = json!({ "parameters": parameters, "mountOptions": ["password=hunter2"] });
+        env.put("storageclasses/standard", class);
+        become_tenant(&env).await;
+
+        assert_reads_live_volume(&env, "deployment/wiki", cause).await;
+        assert!(!json!(env.list("configmaps")).to_string().contains("hunter2"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn tenants_recovery_knows_which_classes_exist() {
+    let env = TestEnv::protected().await;
+    env.delete("deployments/wiki");
+    env.delete("persistentvolumeclaims/data");
+    let mut class = env.get("storageclasses/standard");
+    let metadata = json!({ "annotations": class["metadata"]["annotations"].take() });
+    env.put(
+        "storageclasses/new",
+        json!({ "metadata": metadata, "provisioner": "example.com/disk" }),
+    );
+    env.settle().await;
+    env.delete("storageclasses/standard");
+    become_tenant(&env).await;
+
+    let output = env.ok("restore --all --yes").await;
+    output.assert_has("The StorageClass changes from standard to new");
+}

@@ -18,9 +18,10 @@ use crate::backups::runs;
 use crate::client::connect::Connection;
 use crate::client::kinds::Kind;
 use crate::client::manifest::Manifest;
+use crate::client::object_name::ObjectName;
 use crate::client::objects::{self, Object};
 use crate::client::patch::{MergePatch, RequestMode};
-use crate::diagnosis::inventory;
+use crate::diagnosis::{inventory, servers};
 use crate::protection::copy_method;
 use crate::workloads::pods::is_using;
 use crate::workloads::pvc_group::{Group, backs_up};
@@ -165,7 +166,8 @@ pub fn with_new_settings(state: &NamespaceState, args: &Args, new: &Args, groups
     let mut updates = BTreeMap::<String, SourceChanges>::new();
 
     for group in groups {
-        let pvcs = new_pvcs(state, args, group, &mut unprotected, &mut notes)?;
+        let repositories = repositories_for(state, args, new, group);
+        let pvcs = new_pvcs(state, args, group, &repositories, &mut unprotected, &mut notes)?;
         notes.extend(group.other_volumes.clone());
         notes.extend(group.pvcs.iter().find_map(|pvc| velero_note(state, pvc)));
         let existing = if pvcs.is_empty() {
@@ -265,11 +267,25 @@ fn missing_test_note(state: &NamespaceState, first: &SnapshotPolicy, second: &Po
     ))
 }
 
+/// The repositories that would get the backups of the group's unprotected PVCs.
+fn repositories_for(state: &NamespaceState, args: &Args, new: &Args, group: &Group) -> Vec<ObjectName> {
+    let name = |reference: &RepositoryRef| ObjectName::repository(reference, Some(&state.namespace));
+    match (policy_to_join(state, args, group), &args.repository) {
+        (Some(policy), None) => policy.spec.repository_refs().map(name).collect(),
+        _ => state
+            .repository(new.repository.as_deref())
+            .iter()
+            .map(name)
+            .collect(),
+    }
+}
+
 /// Takes the group's PVCs that can get a policy out of `unprotected`, and adds a note for each of the others.
 fn new_pvcs<'a>(
     state: &'a NamespaceState,
     args: &Args,
     group: &Group,
+    repositories: &[ObjectName],
     unprotected: &mut BTreeSet<String>,
     notes: &mut Vec<String>,
 ) -> Result<Vec<&'a PersistentVolumeClaim>> {
@@ -286,6 +302,7 @@ fn new_pvcs<'a>(
             continue;
         };
 
+        let mut stored = servers::repositories_on(&state.inventory, pvc).into_iter();
         if let Some(policy) = policies_of(state, pvc).first() {
             notes.push(format!(
                 "Policy {} already backs up PVC {name}.",
@@ -301,6 +318,10 @@ fn new_pvcs<'a>(
             notes.push(format!(
                 "Skipped PVC {name}, which is temporary, stores a repository or was named twice."
             ));
+        } else if let Some(repository) = stored.find(|stored| repositories.contains(stored)) {
+            let cause = servers::explain(name, repository);
+            ensure!(args.all, "{cause}: name one with --repository");
+            notes.push(format!("{cause}. It was skipped."));
         } else if pvc.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some()) {
             pvcs.push(pvc);
         } else {

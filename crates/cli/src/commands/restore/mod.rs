@@ -14,8 +14,7 @@ use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use k8s_openapi::api::storage::v1::StorageClass;
-use kube::{Api, ResourceExt as _};
+use kube::ResourceExt as _;
 
 pub use self::args::Args;
 use self::existing::{ExistingPvc, WriteMode};
@@ -23,9 +22,10 @@ use crate::backups::proposal::Pvcs;
 use crate::backups::runs::{self, Run as _};
 use crate::backups::selection::{SelectedBackup, parse_at};
 use crate::backups::snapshots;
-use crate::client::connect::{Connection, RequestInfo};
+use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
+use crate::protection::classes::Classes;
 use crate::terminal::choose::{self, Access, Request, Scans};
 use crate::terminal::submit::{self, Deleted, OutOfSight};
 use crate::terminal::{interrupt, restore_check, transcript};
@@ -358,12 +358,10 @@ async fn inherited_class(connection: &Connection, original: &str) -> Result<Opti
         return Ok(None);
     };
 
-    let classes = Api::<StorageClass>::all(connection.client.clone());
-    let is_inherited = match classes.get_opt(&class).await {
-        Ok(found) => found.is_some(),
+    let is_inherited = match Classes::read(connection).await?.storage {
+        Some(all) => all.iter().any(|found| found.name == class),
         // The operator can check a recorded class for this user.
-        Err(error) if RequestInfo::forbidden(&error) => !has_recorded_class(connection, original).await?,
-        Err(error) => return Err(objects::failed("get", "storageclasses", None, error)),
+        None => !has_recorded_class(connection, original).await?,
     };
     Ok(is_inherited.then_some(class))
 }

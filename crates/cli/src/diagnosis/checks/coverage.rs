@@ -1,4 +1,4 @@
-//! Finds the PVCs that no policy backs up, and the policies that no schedule runs.
+//! Finds the PVCs that no policy backs up, or only to their own server, and the policies that no schedule runs.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::diagnosis::Severity::{Error, Warning};
 use crate::diagnosis::health::{self, Volume};
 use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::Inventory;
-use crate::diagnosis::{Finding, Step};
+use crate::diagnosis::{Finding, Step, servers};
 use crate::protection::new_policy::keep_arguments;
 use crate::protection::schedule;
 
@@ -55,6 +55,10 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Ve
             && !excluded.contains(&namespace(&pvc.namespace().unwrap_or_default()))
     });
 
+    let all = inventory.pvcs.iter();
+    findings.extend(all.filter_map(|pvc| server_finding(inventory, pvc, &pvcs)));
+    pvcs.retain(|pvc| servers::repositories_on(inventory, pvc).is_empty());
+
     let mut reported_together = Vec::new();
     for pvc in pvcs {
         match separate_finding(inventory, pvc, now) {
@@ -68,6 +72,32 @@ pub fn findings(index: &Index<'_>, volumes: &[Volume<'_>], now: Timestamp) -> Ve
         .chain(findings)
         .chain(unprotected(inventory, &reported_together))
         .collect()
+}
+
+/// A finding for a PVC of a repository's own server, if it is `unprotected` or is backed up to that server.
+fn server_finding(
+    inventory: &Inventory,
+    pvc: &PersistentVolumeClaim,
+    unprotected: &[&PersistentVolumeClaim],
+) -> Option<Finding> {
+    let namespace = pvc.metadata.namespace.as_deref()?;
+    let repository = servers::repositories_on(inventory, pvc)
+        .into_iter()
+        .find(|stored| {
+            let policy = inventory.policy_of(namespace, &pvc.name_any());
+            let mut used = policy.iter().flat_map(|policy| policy.spec.repository_refs());
+            unprotected.contains(&pvc)
+                || used.any(|used| ObjectName::repository(used, Some(namespace)) == **stored)
+        })?;
+
+    let object = ObjectName::of(pvc);
+    let message = format!("{}.", servers::explain(&object.name, repository));
+    let init = Command::new("init URL --name offsite").namespace(namespace);
+    let protect = Command::new("protect")
+        .arg(&object.name)
+        .option("--repository", "offsite");
+    let steps = [init.into(), protect.namespace(namespace).into(), opt_out(&object)];
+    Some(Finding::new(Warning, &object, Reason::PvcNotProtected, &message).with(steps))
 }
 
 fn no_schedule(policy: &SnapshotPolicy) -> Finding {

@@ -3,7 +3,7 @@
 //! An existing Job is never overwritten, so repeating a start is harmless.
 
 use super::output::{self, Output};
-use super::{completion, limits, stuck};
+use super::{completion, job_quota, limits, stuck};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::jobs::admission::suggest_exemption;
@@ -238,11 +238,11 @@ async fn submit(ctx: &Context, mover: &Mover, job: &Job) -> Result<String, Start
             Err(cannot_create(mover, Reason::JobNamespaceUnavailable, &cause))
         }
         Err(error) => match Error::from(error) {
-            error if error.is_rejection() => Err(cannot_create(
-                mover,
-                Reason::ApiRequestRejected,
-                &suggest_exemption(&error.to_string()),
-            )),
+            error if error.is_rejection() => {
+                let cause = suggest_exemption(&error.to_string());
+                Box::pin(job_quota::make_room(ctx, &key.namespace, &cause)).await?;
+                Err(cannot_create(mover, Reason::ApiRequestRejected, &cause))
+            }
             error => Err(error.into()),
         },
     }

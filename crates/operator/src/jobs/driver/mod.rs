@@ -4,6 +4,7 @@ pub mod completion;
 pub(super) mod events;
 pub(crate) mod first_mount;
 pub mod interruption;
+pub(crate) mod job_quota;
 pub mod last_success;
 pub(super) mod lifecycle;
 pub mod limits;

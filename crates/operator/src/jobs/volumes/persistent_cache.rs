@@ -184,8 +184,9 @@ async fn delete_caches(
     let mut caches = list(&api, &ListParams::default().labels(&managed)).await?;
     caches.retain(|pvc| pvc.name_any().starts_with(names::CACHE_PREFIX) && matches(pvc));
 
-    shared::keep_all(ctx).await?;
     for pvc in &caches {
+        let key = ObjectKey::of(pvc);
+        shared::keep_all(ctx, |claim| *claim == key).await?;
         let uid = pvc.uid().unwrap_or_default();
         ctx.writer
             .delete(&api, &pvc.name_any(), &uid, None, PropagationPolicy::Background)

@@ -4,6 +4,7 @@ use super::shared;
 use super::staging::{api, contents, is_copy_name, volume_snapshots};
 use crate::cache::volumes::VolumeView;
 use crate::context::{Context, Error};
+use holdfast_api::own_pvc::OwnPvc;
 use holdfast_api::{drivers, names};
 use holdfast_runtime::read::{find, list};
 use holdfast_runtime::write::ignore_gone;
@@ -13,7 +14,8 @@ use kube::api::{Api, DynamicObject, ListParams, PropagationPolicy};
 use serde_json::json;
 
 /// Reclaims the retained PersistentVolumes and VolumeSnapshotContents of temporary copies that were garbage-collected,
-/// or deleted during provisioning, and the volumes that a populator never handed over.
+/// or deleted during provisioning, and the volumes that a populator never handed over. One failure does not stop the
+/// others.
 pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
     // Only all volumes together show which of them share a directory.
     if !ctx.cache.is_synced() {
@@ -21,18 +23,19 @@ pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
     }
 
     let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
+    let mut result = Ok(());
     for volume in list(&volumes, &ListParams::default()).await? {
-        stop_retaining(ctx, &volume).await?;
+        result = result.and(stop_retaining(ctx, &volume).await);
     }
 
     let all = match list(&contents(ctx), &ListParams::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 404 => return result,
         other => other?,
     };
     for content in all {
-        reclaim_content(ctx, &content).await?;
+        result = result.and(reclaim_content(ctx, &content).await);
     }
-    Ok(())
+    result
 }
 
 /// Deletes a temporary VolumeSnapshot that has lost its owner, or its content if the VolumeSnapshot is gone.
@@ -121,10 +124,11 @@ pub(crate) async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> 
         .status
         .iter()
         .any(|status| status.phase.as_deref() == Some("Released"));
-    let pvc_name = pvc.name.unwrap_or_default();
-    let is_temporary = is_copy_name(&pvc_name)
-        || pvc_name.ends_with(names::TEST_COPY_SUFFIX)
-        || (is_released && pvc_name.starts_with(names::PRIME_PREFIX));
+    let is_temporary = match OwnPvc::of(&pvc.name.unwrap_or_default()) {
+        Some(OwnPvc::Stage | OwnPvc::TestCopy) => true,
+        Some(OwnPvc::Prime) => is_released,
+        Some(OwnPvc::Cache) | None => false,
+    };
     let is_provisioned_for_pvc = pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
 
     if !is_temporary

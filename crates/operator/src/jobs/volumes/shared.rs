@@ -7,6 +7,7 @@ use crate::context::{Context, Error};
 use crate::jobs::driver::stuck;
 use crate::jobs::pod::application::phase;
 use crate::jobs::{MoverJob, StartError, blocked};
+use holdfast_api::own_pvc::OwnPvc;
 use holdfast_api::reference::is_name;
 use holdfast_api::{drivers, names};
 use holdfast_core::reasons::Reason;
@@ -128,18 +129,15 @@ pub async fn keep(
     Ok(Some(explain(ctx, volume, purpose)))
 }
 
-/// Whether a PVC is named like a temporary PVC or a persistent cache. A tenant can choose such a name too.
-fn is_own(pvc: &str) -> bool {
-    let prefixes = [names::STAGE_PREFIX, names::PRIME_PREFIX, names::CACHE_PREFIX];
-    prefixes.iter().any(|prefix| pvc.starts_with(prefix)) || pvc.ends_with(names::TEST_COPY_SUFFIX)
-}
-
-/// Applies [`keep`] to Holdfast's volumes, including those that no Job has mounted, such as an idle cache.
-pub async fn keep_all(ctx: &Context) -> Result<(), Error> {
-    for volume in ctx.cache.volumes(|volume| is_own(&volume.claim.name)) {
-        keep(ctx, &volume, false).await?;
+/// Applies [`keep`] to the volumes of those of Holdfast's PVCs that are `wanted`, even if no Job has mounted them, such as
+/// an idle cache. Tries all before it returns the first error.
+pub async fn keep_all(ctx: &Context, wanted: impl Fn(&ObjectKey) -> bool) -> Result<(), Error> {
+    let is_wanted = |pvc: &ObjectKey| OwnPvc::of(&pvc.name).is_some() && wanted(pvc);
+    let mut result = Ok(());
+    for volume in ctx.cache.volumes(|volume| is_wanted(&volume.claim)) {
+        result = result.and(keep(ctx, &volume, false).await.map(drop));
     }
-    Ok(())
+    result
 }
 
 /// Applies [`keep`] to the volumes that were created for the Job's `pods`, and fails the Job if one has other data. Only
@@ -163,7 +161,7 @@ pub(in crate::jobs) async fn check_job(
         for mounted in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let is_new_target = has_new_target && mounted.name == TARGET_VOLUME;
             let pvc = match &mounted.persistent_volume_claim {
-                Some(pvc) if is_new_target || is_own(&pvc.claim_name) => pvc.claim_name.clone(),
+                Some(pvc) if is_new_target || OwnPvc::of(&pvc.claim_name).is_some() => pvc.claim_name.clone(),
                 None if mounted.ephemeral.is_some() => format!("{}-{}", pod.name_any(), mounted.name),
                 Some(_) | None => continue,
             };

@@ -4,6 +4,9 @@
 //! with a TTL is deleted, because the TTL shows that its result is recorded. The deletion of a populator's temporary PVC
 //! also reclaims its volume, so that retries cannot pile up retained volumes between two garbage collections.
 
+use super::shared::keep_all;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use holdfast_api::names;
 use holdfast_api::workload::uses_pvc;
@@ -35,9 +38,8 @@ pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken)
             continue;
         }
 
-        if let Err(error) = super::shared::keep_all(&ctx).await {
+        if let Err(error) = keep_all(&ctx, |_| true).await {
             tracing::warn!(%error, "cannot retain the volumes that share a directory; retrying");
-            continue;
         }
         if let Err(error) = release_pvcs(&ctx).await {
             tracing::warn!(%error, "cannot delete the finished Jobs of terminating PVCs; retrying");
@@ -55,6 +57,7 @@ pub async fn release_terminating_pvcs(ctx: Arc<Context>, end: CancellationToken)
 }
 
 /// Deletes the Jobs with a recorded result whose pods mount a terminating PVC, such as the temporary copy of a backup.
+/// One Job's failure does not stop the others.
 pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
     let pvcs = ctx.cache.terminating_pvcs();
     if pvcs.is_empty() {
@@ -72,24 +75,39 @@ pub async fn release_pvcs(ctx: &Context) -> Result<(), Error> {
     });
 
     let job_namespaces: BTreeSet<_> = finished.iter().map(|job| job.key().namespace).collect();
+    let mut result = Ok(());
     for namespace in job_namespaces {
         let movers = ListParams::default().labels(names::OP_LABEL);
         let pods: Vec<Pod> = read::list(&ctx.api(&namespace), &movers).await?;
-
-        let mut owners = BTreeSet::new();
-        for pvc in pvcs.iter().filter(|pvc| pvc.namespace == namespace) {
-            for pod in pods.iter().filter(|pod| mounts(pod, &pvc.name)) {
-                owners.extend(pod.owner_references().iter().map(|owner| owner.uid.as_str()));
-            }
+        for job in finished
+            .iter()
+            .filter(|job| job.metadata.namespace.as_ref() == Some(&namespace))
+        {
+            result = result.and(release_job(ctx, job, &pods, &pvcs).await);
         }
+    }
+    result
+}
 
-        for job in finished.iter().filter(|job| owners.contains(job.uid())) {
-            crate::jobs::delete(ctx, job, PropagationPolicy::Background).await?;
-        }
+/// Deletes the Job if it has one of the `pods`, and that mounts a `terminating` PVC.
+async fn release_job(
+    ctx: &Context,
+    job: &JobView,
+    pods: &[Pod],
+    terminating: &BTreeSet<ObjectKey>,
+) -> Result<(), Error> {
+    let is_own = |pod: &&Pod| pod.owner_references().iter().any(|owner| owner.uid == job.uid());
+    let own: Vec<_> = pods.iter().filter(is_own).collect();
+    let is_mounted = |pvc: &ObjectKey| own.iter().any(|pod| mounts(pod, pvc));
+    if terminating.iter().any(is_mounted) {
+        // The Job's PVCs can be deleted with it.
+        keep_all(ctx, is_mounted).await?;
+        crate::jobs::delete(ctx, job, PropagationPolicy::Background).await?;
     }
     Ok(())
 }
 
-fn mounts(pod: &Pod, pvc: &str) -> bool {
-    pod.spec.iter().any(|spec| uses_pvc(spec, pvc))
+fn mounts(pod: &Pod, pvc: &ObjectKey) -> bool {
+    pod.metadata.namespace.as_ref() == Some(&pvc.namespace)
+        && pod.spec.iter().any(|spec| uses_pvc(spec, &pvc.name))
 }

@@ -195,13 +195,14 @@ async fn spec(
         None => None,
     };
 
+    let provisioner = class.as_ref().map(|class| class.provisioner.as_str());
     let bytes = resolved.and_then(|resolved| resolved.size_bytes).unwrap_or(0);
     let NewPvc {
         storage_class_name,
         capacity,
         access_modes,
         name: _, // Part of the metadata.
-    } = new.with_defaults(&recorded, class.as_ref(), bytes, |size| amount::units(size).ok());
+    } = new.with_defaults(&recorded, provisioner, bytes, |size| amount::units(size).ok());
     Ok(PersistentVolumeClaimSpec {
         storage_class_name,
         access_modes: Some(access_modes),

@@ -158,11 +158,11 @@ impl ApiError {
         Self::plain(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", &message)
     }
 
-    /// The rejection of a PVC by a ResourceQuota.
-    pub fn exceeds_pvc_quota(name: &Value, used: usize, limit: usize) -> Self {
+    /// The rejection of an object by a ResourceQuota that limits `key`.
+    pub fn exceeds_quota(key: &str, name: &Value, used: usize, limit: usize) -> Self {
         let message = format!(
-            "persistentvolumeclaims {name} is forbidden: exceeded quota: cap, requested: persistentvolumeclaims=1, \
-             used: persistentvolumeclaims={used}, limited: persistentvolumeclaims={limit}"
+            "{} {name} is forbidden: exceeded quota: cap, requested: {key}=1, used: {key}={used}, limited: {key}={limit}",
+            key.trim_start_matches("count/")
         );
         Self::plain(StatusCode::FORBIDDEN, "Forbidden", &message)
     }

@@ -81,6 +81,7 @@ struct Inner {
     after: Mutex<Option<After>>,
     required_label: Mutex<Option<&'static str>>,
     max_pvcs: Mutex<Option<usize>>,
+    max_jobs: Mutex<Option<usize>>,
     cache: Option<Arc<Cache>>,
     /// Changes to Snapshots do not reach `cache`.
     stalled: AtomicBool,
@@ -120,6 +121,7 @@ impl Server {
             after: Mutex::default(),
             required_label: Mutex::default(),
             max_pvcs: Mutex::default(),
+            max_jobs: Mutex::default(),
             cache,
             stalled: AtomicBool::new(false),
             changed: watch::Sender::new(()),
@@ -172,14 +174,22 @@ impl Server {
         *self.0.max_pvcs.lock().unwrap() = Some(max);
     }
 
+    /// Simulates a ResourceQuota for the number of Jobs in each namespace.
+    pub fn limit_jobs(&self, max: usize) {
+        *self.0.max_jobs.lock().unwrap() = Some(max);
+    }
+
     fn quota_rejection(&self, write: &Write) -> Option<ApiError> {
-        let max = (*self.0.max_pvcs.lock().unwrap())?;
-        if write.method != Method::POST || !write.path.ends_with("/persistentvolumeclaims") {
-            return None;
-        }
+        let (key, max) = match write.path.rsplit('/').next()? {
+            "persistentvolumeclaims" => ("persistentvolumeclaims", &self.0.max_pvcs),
+            "jobs" => ("count/jobs.batch", &self.0.max_jobs),
+            _ => return None,
+        };
+        let max = (*max.lock().unwrap())?;
 
         let used = self.under(&write.path).len();
-        (used >= max).then(|| ApiError::exceeds_pvc_quota(&write.body["metadata"]["name"], used, max))
+        (write.method == Method::POST && used >= max)
+            .then(|| ApiError::exceeds_quota(key, &write.body["metadata"]["name"], used, max))
     }
 
     /// Sets a hook that runs after each successful write.

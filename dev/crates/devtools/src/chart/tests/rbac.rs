@@ -88,6 +88,34 @@ fn automatic_protection_reads_no_secrets_and_only_creates_policies_and_schedules
 
 #[test]
 #[ignore = "needs helm"]
+fn account_without_a_role_cannot_read_storage_classes() -> Result<()> {
+    let objects = chart()?.render(&[])?;
+    let is_for_all = |binding: &&Value| binding["subjects"].to_string().contains("system:authenticated");
+    let mut readable = Vec::new();
+    for reference in objects
+        .iter()
+        .filter(is_for_all)
+        .map(|binding| &binding["roleRef"])
+    {
+        let is_role = |role: &&Value| {
+            role["kind"] == reference["kind"] && role["metadata"]["name"] == reference["name"]
+        };
+        let role = objects.iter().find(is_role).context("no such role")?;
+        readable.extend(
+            role["rules"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|rule| &rule["resources"]),
+        );
+    }
+
+    assert_eq!(json!(readable), json!([["volumesnapshotclasses"], ["leases"]]));
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs helm"]
 fn plugin_users_are_the_subjects_of_both_bindings() -> Result<()> {
     let group =
         |name: &str| json!([{ "apiGroup": "rbac.authorization.k8s.io", "kind": "Group", "name": name }]);
