@@ -3212,6 +3212,12 @@ spec:
                         format: int64
                         type: integer
                     type: object
+                  holdSummary:
+                    description: >-
+                      Why deletions are held, without the commands of the condition
+                      `MassDeletionHeld`. For display only.
+                    nullable: true
+                    type: string
                   invalidAcknowledgement:
                     description: Last annotation value rejected as malformed, or as future-dated and not usable.
                     nullable: true

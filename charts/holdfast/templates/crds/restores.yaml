@@ -1214,6 +1214,12 @@ spec:
                     description: Number of files that the restore deletes.
                     format: int64
                     type: integer
+                  offersFirstReading:
+                    default: false
+                    description: >-
+                      A safety backup of the volume may begin while the application still runs, which
+                      shortens a rollback's downtime.
+                    type: boolean
                   replacedFiles:
                     default: 0
                     description: Minimum number of files that the restore overwrites.
@@ -1282,6 +1288,11 @@ spec:
                     items:
                       type: string
                     type: array
+                  hardLinks:
+                    default: 0
+                    description: Hard links that were written as copies, because the volume refused the link.
+                    format: int64
+                    type: integer
                   modes:
                     default: 0
                     description: Files whose mode differs from the backup.
@@ -1294,7 +1305,7 @@ spec:
                     type: integer
                   specialFiles:
                     default: 0
-                    description: Special files, such as devices and sockets, that were not created.
+                    description: Special files, such as devices, sockets and symlinks, that were not created.
                     format: int64
                     type: integer
                   times:

@@ -758,8 +758,8 @@ spec:
                 type: object
               interrupted:
                 description: >-
-                  Retry state of a backup that met a temporary obstacle, or that needs another
-                  user.
+                  Retry state of a backup that met a temporary obstacle, needs another user, or
+                  waits for its rollback.
                 nullable: true
                 properties:
                   attempts:
@@ -786,6 +786,10 @@ spec:
                     - kopiaErrorClass
                     - message
                     type: object
+                  firstReading:
+                    description: "For a safety backup: the ID of what it noted while the application still ran. Empty if that proves no file unchanged."
+                    nullable: true
+                    type: string
                   jobUid:
                     description: UID of the interrupted Job, whose result has been handled.
                     type: string
