@@ -20,7 +20,7 @@ fn members(job: &Value) -> Vec<String> {
 /// Expires the repository's backoff.
 fn no_backoff(fixture: &Fixture) {
     fixture.server.edit(&repository_path(), |r| {
-        if let Some(jobs) = r["status"]["deletionProtection"]["jobs"].as_object_mut() {
+        if let Some(Value::Object(jobs)) = r.pointer_mut("/status/deletionProtection/jobs") {
             jobs.remove("nextAttemptAt");
         }
     });
