@@ -1,9 +1,9 @@
 //! Tells the entries that the storage keeps in a volume's root from an application's files
 //! (`docs/sources.md#files-of-the-storage`).
 
-use crate::{SYSTEM_DIRECTORIES, fs_type, is_in_system_directory};
+use crate::{SYSTEM_DIRECTORIES, fs_type, is_in_system_directory, is_marker};
 use rustix::fs::{NFS_SUPER_MAGIC, statfs};
-use std::fs::Metadata;
+use std::fs::{DirEntry, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -35,14 +35,9 @@ impl SystemEntries {
         let directory = |name: &str| find(name).filter(|(_, found)| found.is_dir());
         let is_read_only = |found: &Metadata| found.uid() == 0 && found.mode() & OWNER_WRITE == 0;
 
-        // The owners on a share can be mapped, or come from its mount options.
-        let shares = [NFS_SUPER_MAGIC, fs_type::CIFS, fs_type::SMB2];
-        let is_share = statfs(root).is_ok_and(|volume| shares.contains(&volume.f_type));
-        let mut entries: Vec<_> = SHARE_DIRECTORIES.into_iter().filter_map(directory).collect();
-        entries.retain(|(_, found)| is_share || found.uid() == 0);
-
         let is_subvolume = |found: &Metadata| root.metadata().is_ok_and(|root| root.dev() != found.dev());
-        entries.extend(directory(SNAPSHOTS).filter(|(_, found)| is_read_only(found) || is_subvolume(found)));
+        let snapshots = directory(SNAPSHOTS).filter(|(_, found)| is_read_only(found) || is_subvolume(found));
+        let mut entries: Vec<_> = snapshots.into_iter().collect();
 
         // The mount option `prefix-internal` adds `.jfs`. A mount of a subdirectory has no trash.
         for prefix in ["", ".jfs"] {
@@ -56,7 +51,27 @@ impl SystemEntries {
                     .extend(directory(&format!("{prefix}.trash")).filter(|(_, found)| is_read_only(found)));
             }
         }
-        Self(entries)
+
+        // The owners on a share can be mapped, or come from its mount options.
+        let shares = [NFS_SUPER_MAGIC, fs_type::CIFS, fs_type::SMB2];
+        let is_share = statfs(root).is_ok_and(|volume| shares.contains(&volume.f_type));
+        let mut system = Self(entries);
+        for (name, found) in SHARE_DIRECTORIES.into_iter().filter_map(directory) {
+            if is_share || (found.uid() == 0 && !system.has_data_of_root(root)) {
+                system.0.push((name, found));
+            }
+        }
+        system
+    }
+
+    /// Whether the application may run as root, so that root's directories can be its own.
+    fn has_data_of_root(&self, root: &Path) -> bool {
+        let is_data = |entry: &DirEntry| {
+            let name = entry.file_name();
+            !(self.contains(&name) || name.to_str().is_some_and(is_system_name) || is_marker(&name))
+        };
+        let mut data = root.read_dir().into_iter().flatten().flatten().filter(is_data);
+        data.any(|entry| entry.metadata().is_ok_and(|found| found.uid() == 0))
     }
 
     /// The driver's entry with this name or relative path.

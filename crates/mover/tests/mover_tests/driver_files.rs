@@ -105,6 +105,9 @@ fn roll_back(fixture: &Fixture, chosen: &TakenSnapshot) -> TakenSnapshot {
 
 fn driver_files_are_neither_read_nor_changed(engine: EngineKind) {
     let (fixture, _) = Fixture::with_two_users(engine);
+    for name in names(&fixture, "source") {
+        chown(fixture.path("source").join(name), Some(USER), None).unwrap();
+    }
     for (path, mode) in DRIVER_FILES {
         add(&fixture, "source", path, mode, 0);
         add(&fixture, "target", path, mode, 0);
@@ -137,6 +140,8 @@ fn application_files_with_the_same_names_are_data(engine: EngineKind) {
         (".trash/note", USER),
         ("#recycle/note", USER),
         (".snapshots/state", 0),
+        // The other files of the fixture also belong to root.
+        ("@Recycle/note", 0),
     ];
     for (path, owner) in files {
         add(&fixture, "source", path, 0o755, owner);
