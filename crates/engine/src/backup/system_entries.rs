@@ -3,7 +3,8 @@
 
 use crate::{SYSTEM_DIRECTORIES, fs_type, is_in_system_directory, is_marker};
 use rustix::fs::{NFS_SUPER_MAGIC, statfs};
-use std::fs::{DirEntry, Metadata};
+use std::ffi::OsString;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
@@ -20,75 +21,94 @@ const SNAPSHOTS: &str = ".snapshots";
 /// JuiceFS lists all three or none (`pkg/vfs/internal.go`). Reading `.accesslog` never ends.
 const JUICEFS_FILES: [&str; 3] = [".accesslog", ".config", ".stats"];
 pub(crate) const OWNER_WRITE: u32 = 0o200;
+const OTHERS_LIST: u32 = 0o005;
+/// The owner that an NFS client shows for a user of the server that it does not know.
+const NOBODY: u32 = 65_534;
 
-/// The entries of one volume that belong to its driver. No backup reads them, and no whole restore changes them.
+/// The entries of one volume that belong to its driver. No backup reads them, and no whole restore deletes them.
 ///
 /// A name alone proves nothing, because an ordinary volume may have data under it. The result is the same for every user,
-/// so that a safety backup has all that its rollback deletes.
-pub struct SystemEntries(Vec<(String, Metadata)>);
+/// so that a safety backup has all that its rollback deletes. An entry without metadata only holds no data at present, so a
+/// restore may write there.
+pub struct SystemEntries(Vec<(String, Option<Metadata>)>);
 
 impl SystemEntries {
     /// Inspects the volume at `root`.
     #[must_use]
     pub fn of(root: &Path) -> Self {
-        let find = |name: &str| Some((name.to_owned(), root.join(name).symlink_metadata().ok()?));
-        let directory = |name: &str| find(name).filter(|(_, found)| found.is_dir());
+        let find = |name: &str| root.join(name).symlink_metadata().ok();
         let is_read_only = |found: &Metadata| found.uid() == 0 && found.mode() & OWNER_WRITE == 0;
-
         let is_subvolume = |found: &Metadata| root.metadata().is_ok_and(|root| root.dev() != found.dev());
-        let snapshots = directory(SNAPSHOTS).filter(|(_, found)| is_read_only(found) || is_subvolume(found));
-        let mut entries: Vec<_> = snapshots.into_iter().collect();
+        let kind = statfs(root).map_or(0, |volume| volume.f_type);
+        // The owners on an SMB share come from its mount options.
+        let is_of_server = |found: &Metadata| match kind {
+            NFS_SUPER_MAGIC => [0, NOBODY].contains(&found.uid()),
+            _ => [fs_type::CIFS, fs_type::SMB2].contains(&kind),
+        };
+
+        let mut entries = Vec::new();
+        for name in SHARE_DIRECTORIES.into_iter().chain([SNAPSHOTS]) {
+            let Some(found) = find(name).filter(Metadata::is_dir) else {
+                continue;
+            };
+            if is_read_only(&found) || is_subvolume(&found) || (name != SNAPSHOTS && is_of_server(&found)) {
+                entries.push((name.to_owned(), Some(found)));
+            } else if found.uid() == 0
+                && found.mode() & OTHERS_LIST == OTHERS_LIST
+                && has_no_data(&root.join(name))
+            {
+                entries.push((name.to_owned(), None));
+            }
+        }
 
         // The mount option `prefix-internal` adds `.jfs`. A mount of a subdirectory has no trash.
         for prefix in ["", ".jfs"] {
-            let files = JUICEFS_FILES.map(|name| find(&format!("{prefix}{name}")));
+            let named = |name: &str| (format!("{prefix}{name}"), find(&format!("{prefix}{name}")));
+            let (files, trash) = (JUICEFS_FILES.map(named), named(".trash"));
+            let is_private =
+                |log: &Metadata| log.mode() & 0o077 == 0 && (log.uid() == 0 || kind == fs_type::FUSE);
             if files
                 .iter()
-                .all(|file| file.as_ref().is_some_and(|(_, found)| !found.is_dir()))
+                .all(|(_, found)| found.as_ref().is_some_and(|found| !found.is_dir()))
+                && files[0].1.as_ref().is_some_and(is_private)
             {
-                entries.extend(files.into_iter().flatten());
-                entries
-                    .extend(directory(&format!("{prefix}.trash")).filter(|(_, found)| is_read_only(found)));
+                entries.extend(files);
+                entries.extend(trash.1.as_ref().is_some_and(is_read_only).then_some(trash));
             }
         }
-
-        // The owners on a share can be mapped, or come from its mount options.
-        let shares = [NFS_SUPER_MAGIC, fs_type::CIFS, fs_type::SMB2];
-        let is_share = statfs(root).is_ok_and(|volume| shares.contains(&volume.f_type));
-        let mut system = Self(entries);
-        for (name, found) in SHARE_DIRECTORIES.into_iter().filter_map(directory) {
-            if is_share || (found.uid() == 0 && !system.has_data_of_root(root)) {
-                system.0.push((name, found));
-            }
-        }
-        system
+        Self(entries)
     }
 
-    /// Whether the application may run as root, so that root's directories can be its own.
-    fn has_data_of_root(&self, root: &Path) -> bool {
-        let is_data = |entry: &DirEntry| {
-            let name = entry.file_name();
-            !(self.contains(&name) || name.to_str().is_some_and(is_system_name) || is_marker(&name))
-        };
-        let mut data = root.read_dir().into_iter().flatten().flatten().filter(is_data);
-        data.any(|entry| entry.metadata().is_ok_and(|found| found.uid() == 0))
+    fn find(&self, path: &Path) -> Option<&(String, Option<Metadata>)> {
+        self.0.iter().find(|(name, _)| path.starts_with(name))
     }
 
-    /// The driver's entry with this name or relative path.
-    pub(crate) fn get(&self, path: impl AsRef<Path>) -> Option<&Metadata> {
-        let entry = self.0.iter().find(|(name, _)| path.as_ref().starts_with(name));
-        entry.map(|(_, found)| found)
+    /// Whether this name or relative path is, or is inside, an entry of the driver.
+    pub(crate) fn has(&self, path: impl AsRef<Path>) -> bool {
+        self.find(path.as_ref()).is_some()
+    }
+
+    /// The driver's entry with this name, unless a restore may write there.
+    pub(crate) fn reserved(&self, name: impl AsRef<Path>) -> Option<&Metadata> {
+        self.find(name.as_ref())?.1.as_ref()
     }
 
     /// Whether the relative `path` is, or is inside, an entry of the driver or one of the [`SYSTEM_DIRECTORIES`].
     pub fn contains(&self, path: impl AsRef<Path>) -> bool {
-        is_in_system_directory(&path) || self.get(path).is_some()
+        is_in_system_directory(&path) || self.has(path)
     }
 
     /// The ignore rules that match the driver's entries.
     pub(crate) fn rules(&self) -> Vec<String> {
         self.0.iter().map(|(name, _)| format!("/{name}")).collect()
     }
+}
+
+/// Whether a directory has only the icon of a recycle bin, and the markers that restores have deleted.
+fn has_no_data(directory: &Path) -> bool {
+    let is_data = |name: OsString| name != "desktop.ini" && !is_marker(name);
+    let entries = directory.read_dir();
+    entries.is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(|entry| !is_data(entry.file_name()))))
 }
 
 /// The directories that a filesystem or a file server may create in a volume's root.
@@ -106,6 +126,15 @@ pub(crate) fn is_system_name(name: &str) -> bool {
 /// The first of the `names` in `root` that a new volume would not have. Without one, the volume counts as empty.
 pub fn first_data<N: AsRef<Path>>(root: &Path, names: impl IntoIterator<Item = N>) -> Option<N> {
     let system = SystemEntries::of(root);
-    let is_data = |name: &N| !system.contains(name) && !name.as_ref().to_str().is_some_and(is_system_name);
-    names.into_iter().find(is_data)
+    // The Job may be unable to look into a recycle bin that is only for administrators.
+    let may_be_of_driver = |name: &Path| {
+        name.to_str().is_some_and(is_system_name)
+            && root
+                .join(name)
+                .symlink_metadata()
+                .is_ok_and(|found| found.uid() == 0)
+    };
+    names
+        .into_iter()
+        .find(|name| !system.contains(name) && !may_be_of_driver(name.as_ref()))
 }

@@ -131,10 +131,10 @@ impl Walk<'_> {
     /// Removes the entries of the backup's root whose names the target's driver uses. Another tool may have stored the
     /// driver's own. Fails for one that looks like an application's, which must not go missing.
     fn remove_driver_entries(&self, entries: &mut Vec<Entry>) -> Result<(), PlanError> {
-        for entry in entries.extract_if(.., |entry| self.system.get(&entry.name).is_some()) {
+        for entry in entries.extract_if(.., |entry| self.system.reserved(&entry.name).is_some()) {
             let access = entry.info.access;
             let stored = (entry.is_directory(), access.uid, access.mode & OWNER_WRITE);
-            let found = self.system.get(&entry.name);
+            let found = self.system.reserved(&entry.name);
             if found.is_some_and(|it| stored != (it.is_dir(), it.uid(), it.mode() & OWNER_WRITE)) {
                 let name = crate::files::shown(Path::new(&entry.name));
                 let problem =

@@ -20,11 +20,11 @@ const USER: u32 = 1000;
 
 /// The entries of Synology, QNAP, NetApp, IBM Storage Scale and JuiceFS, with their modes. A directory has a file.
 const DRIVER_FILES: [(&str, u32); 13] = [
-    ("#recycle/desktop.ini", 0o700),
-    ("#snapshot/file", 0o755),
+    ("#recycle/desktop.ini", 0o755),
+    ("#snapshot/file", 0o555),
     ("@Recycle/desktop.ini", 0o777),
-    ("@Recently-Snapshot/file", 0o755),
-    ("~snapshot/file", 0o755),
+    ("@Recently-Snapshot/file", 0o555),
+    ("~snapshot/file", 0o555),
     (".snapshots/file", 0o555),
     (".accesslog", 0o400),
     (".config", 0o400),
@@ -105,9 +105,6 @@ fn roll_back(fixture: &Fixture, chosen: &TakenSnapshot) -> TakenSnapshot {
 
 fn driver_files_are_neither_read_nor_changed(engine: EngineKind) {
     let (fixture, _) = Fixture::with_two_users(engine);
-    for name in names(&fixture, "source") {
-        chown(fixture.path("source").join(name), Some(USER), None).unwrap();
-    }
     for (path, mode) in DRIVER_FILES {
         add(&fixture, "source", path, mode, 0);
         add(&fixture, "target", path, mode, 0);
@@ -135,13 +132,13 @@ fn application_files_with_the_same_names_are_data(engine: EngineKind) {
     let (fixture, _) = Fixture::with_two_users(engine);
     let files = [
         (".accesslog", USER),
-        (".config/settings", USER),
+        (".config", USER),
         (".stats", USER),
         (".trash/note", USER),
         ("#recycle/note", USER),
         (".snapshots/state", 0),
-        // The other files of the fixture also belong to root.
         ("@Recycle/note", 0),
+        ("#snapshot/note", 0),
     ];
     for (path, owner) in files {
         add(&fixture, "source", path, 0o755, owner);
@@ -152,10 +149,18 @@ fn application_files_with_the_same_names_are_data(engine: EngineKind) {
     for (path, _) in files {
         add(&fixture, "target", path, 0o755, USER);
     }
+    // Without its files, root's directory looks like a driver's.
+    fs::remove_dir_all(fixture.path("target/#snapshot")).unwrap();
+    fixture.directory("target/#snapshot", 0o777);
     roll_back(&fixture, &taken);
     for (path, _) in files {
         assert_eq!(fs::read(fixture.path("target").join(path)).unwrap(), b"source");
     }
+
+    add(&fixture, "other", ".snapshots/state", 0o777, 2000);
+    let run = fixture.run_as(USER, into_new_volume(&fixture, &taken, "other"));
+    assert!(run.class().is_some(), "{}", run.message);
+    assert_eq!(names(&fixture, "other"), [".snapshots"]);
 
     // JuiceFS cannot store these files, and a restore must not drop them silently.
     for name in [".accesslog", ".config", ".stats"] {

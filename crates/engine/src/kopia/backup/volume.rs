@@ -166,7 +166,7 @@ impl<'a> Volume<'a> {
         let is_unread =
             || is_in_system_directory(self.relative(path)) || (self.policy.skips_caches && is_cache(path));
         !(is_ignored
-            || self.system.get(self.relative(path)).is_some()
+            || self.system.has(self.relative(path))
             || Reason::of(self.policy, found, self.device).is_some()
             || (found.is_dir() && is_unread()))
     }
@@ -222,7 +222,7 @@ impl<'a> Volume<'a> {
         let name = opened.file_name()?.to_owned();
         let path = directory.path.join(&name);
         let is_in_root = directory.path.as_os_str() == self.root.path.as_os_str();
-        if is_in_root && self.system.get(&name).is_some() {
+        if is_in_root && self.system.has(&name) {
             return None;
         }
         // These can hold many copies of the volume. Comparing every path with them would take a tenth of the time.
