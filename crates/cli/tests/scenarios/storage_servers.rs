@@ -103,3 +103,17 @@ async fn doctor_reports_a_policy_that_backs_up_a_server_to_itself() {
         .assert_has(CAUSE)
         .assert_has("--repository");
 }
+
+#[tokio::test(start_paused = true)]
+async fn policy_of_a_server_is_not_moved_to_its_own_repository() {
+    let env = with_server("http://s3:9000", false).await;
+    env.ok("init s3://offsite/holdfast --name offsite --credentials-secret keys -n storage")
+        .await;
+    env.ok("protect deployment/minio --repository offsite -n storage")
+        .await;
+
+    let refused = env
+        .run("protect deployment/minio --repository nas --yes -n storage")
+        .await;
+    assert_eq!(refused.assert_has(CAUSE).code, 1);
+}

@@ -303,7 +303,18 @@ fn new_pvcs<'a>(
         };
 
         let mut stored = servers::repositories_on(&state.inventory, pvc).into_iter();
+        let own_repository = stored.find(|stored| repositories.contains(stored));
         if let Some(policy) = policies_of(state, pvc).first() {
+            // The flag would move the policy.
+            if let Some(repository) = own_repository
+                && args.repository.is_some()
+                && !args.all
+            {
+                bail!(
+                    "{}: name one with --repository",
+                    servers::explain(name, repository)
+                );
+            }
             notes.push(format!(
                 "Policy {} already backs up PVC {name}.",
                 policy.name_any()
@@ -318,7 +329,7 @@ fn new_pvcs<'a>(
             notes.push(format!(
                 "Skipped PVC {name}, which is temporary, stores a repository or was named twice."
             ));
-        } else if let Some(repository) = stored.find(|stored| repositories.contains(stored)) {
+        } else if let Some(repository) = own_repository {
             let cause = servers::explain(name, repository);
             ensure!(args.all, "{cause}: name one with --repository");
             notes.push(format!("{cause}. It was skipped."));
