@@ -218,7 +218,7 @@ reasons! {
         SourceStaged: Normal, NoCommand, "The backup uses a temporary copy of the source PVC.";
         StagingFailed: Error, inspect_first(&CHECK_EVENTS, &ReadLiveVolume),
             "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";
-        VolumeShared: Error, Run(&["kubectl get storageclass  # choose another class, as the message says"]),
+        VolumeShared: Error, Run(&["kubectl describe configmap holdfast-repositories -n {namespace}  # choose another StorageClass, as the message says"]),
             "A PVC that Holdfast creates could get, or has got, a directory with other data. Holdfast neither writes nor deletes that directory. A restore into an existing PVC with such a directory waits for `approve`. See [shared directories](../sources.md#shared-directories).";
         StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
         StagingTimedOut: Error, inspect_first(&CHECK_EVENTS, &Edit(Policy, "raise spec.staging.timeout")), "The VolumeSnapshot was not ready within `staging.timeout`.";

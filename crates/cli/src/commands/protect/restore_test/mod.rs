@@ -252,7 +252,11 @@ fn check_classes(state: &NamespaceState, args: &Args, pod: &PodSpec) -> Result<(
     if let Some(name) = &args.test.test_storage_class
         && state.classes.lacks(name)
     {
-        bail!("there is no StorageClass {name}: list them with `kubectl get storageclasses`");
+        bail!(
+            "there is no StorageClass {name}: `kubectl describe configmap {} -n {}` lists them",
+            holdfast_api::names::REPOSITORIES_CONFIG_MAP,
+            state.namespace
+        );
     }
 
     for (pvc, copy) in holdfast_api::restore_test::copies(pod) {
