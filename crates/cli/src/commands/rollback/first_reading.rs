@@ -41,7 +41,9 @@ pub async fn run(
         return Ok(());
     }
 
-    let _notice = interrupt::Notice::new(UNCHANGED)?;
+    let _notice = interrupt::Notice::new(&format!(
+        "{UNCHANGED} The unfinished safety backup is deleted by the next rollback, or six hours after it has read the volume."
+    ))?;
     let read = async {
         let mut created = Vec::new();
         for (pvc, mut snapshot) in backups {
