@@ -476,3 +476,17 @@ async fn pvc_that_gets_its_volume_with_the_job_is_checked_before_files_are_repla
     assert_eq!(env.get("restores/fill")["status"]["phase"], "Completed");
     assert_eq!(kept(&env), [""; 0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn rollback_into_a_pvc_with_the_directory_of_another_is_refused_before_it_begins() {
+    let env = TestEnv::protected().await;
+    share_parent_directory(&env);
+    create_pvc(&env, "copy", "standard").await;
+    env.take_steps();
+
+    let refused = env.run("rollback wiki --to copy --yes").await;
+    refused
+        .assert_has("that of PVC data")
+        .assert_has("no workload was stopped");
+    assert_eq!(env.take_steps(), "");
+}

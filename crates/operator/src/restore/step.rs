@@ -5,7 +5,9 @@ use super::pvcs::Pvc;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::driver::output::{NoResult, RAISE_DEADLINE};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
+use holdfast_api::approval::Approval;
 use holdfast_api::restore::{RecordedUser, ResolvedRestore};
+use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_core::restore::RestoreReason;
 use holdfast_protocol::outcome::FailureClass;
@@ -13,6 +15,8 @@ use holdfast_protocol::restore::{ExpectedChanges, Unrestored};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
+/// The length of the digest in the token of an approval.
+pub const TOKEN_DIGEST_BYTES: usize = 4;
 /// Poll interval for missing prerequisites.
 pub const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// How often the progress of a running Job is copied to the status.
@@ -128,4 +132,15 @@ impl RestoreStep {
             | FailureClass::Unknown => Self::Fail(RestoreReason::RestoreFailed, message),
         }
     }
+}
+
+/// The commands that grant the approval with this `token`, with and without the plugin.
+pub fn approval_commands(facts: &RestoreFacts, token: &str) -> String {
+    let name = facts.key().name;
+    let approve = Command::new("approve")
+        .arg(format!("restore/{name}"))
+        .namespace(facts.namespace());
+    let annotate =
+        Approval::SkippedBackups.command(Some(facts.namespace()), &format!("kopiarestore/{name}"), token);
+    format!("`{approve}` or `{annotate}`")
 }

@@ -6,12 +6,13 @@ use crate::context::{Context, Error};
 use crate::provenance::read_volume;
 use crate::restore::facts::RestoreFacts;
 use crate::restore::pvcs::Pvc;
-use crate::restore::select::approval;
-use crate::restore::step::RestoreStep;
+use crate::restore::step::{RestoreStep, TOKEN_DIGEST_BYTES, approval_commands};
 use holdfast_api::approval::Approval;
+use holdfast_api::names;
 use holdfast_core::hash::hex_digest_of;
 use holdfast_core::history::Provenance;
 use holdfast_core::reasons::Reason;
+use kube::ResourceExt as _;
 
 /// How many of the other PVCs a message names.
 const MAX_NAMES: usize = 4;
@@ -29,7 +30,9 @@ pub fn checked_pvc(facts: &RestoreFacts) -> Option<&Pvc> {
     let is_original = has_same_name || record.is_some_and(|record| record.pvc_uid == pvc.uid);
 
     let spec = &facts.restore.spec;
-    (spec.target.pvc_ref.is_some() && !spec.dry_run && !is_original).then_some(pvc)
+    // A rollback has to know before it stops the application.
+    let is_checked = !spec.dry_run || (pvc.bound && facts.restore.labels().contains_key(names::ROLLBACK));
+    (spec.target.pvc_ref.is_some() && is_checked && !is_original).then_some(pvc)
 }
 
 /// Sets `pvcs_within`.
@@ -49,7 +52,7 @@ pub async fn observe(ctx: &Context, facts: &mut RestoreFacts) -> Result<(), Erro
 pub fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
     let Pvc { name, uid, .. } = facts.target_pvc()?;
     let uids = [facts.restore.metadata.uid.as_deref()?, uid];
-    let token = format!("shared-{}", hex_digest_of(uids, approval::DIGEST_BYTES));
+    let token = format!("shared-{}", hex_digest_of(uids, TOKEN_DIGEST_BYTES));
     let is_approved = Approval::SkippedBackups.value(&facts.restore.metadata) == Some(&token);
     if facts.pvcs_within.is_empty() || is_approved {
         return None;
@@ -64,12 +67,23 @@ pub fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
         .collect();
     others.extend(foreign.first().map(|_| "a PVC in another namespace".to_owned()));
 
+    let others = others.join(" and of ");
+    if facts.restore.spec.dry_run {
+        let message = format!(
+            "The directory of PVC {name} is or contains that of {others}, whose files a rollback would delete. Use a PVC of \
+             another StorageClass. To write to that directory anyway, use restore with --overwrite, which asks for an approval."
+        );
+        return Some(RestoreStep::AwaitApproval(
+            Reason::VolumeShared.into(),
+            message,
+            token,
+        ));
+    }
     let message = format!(
-        "The directory of PVC {name} is or contains that of {}, whose files the restore could overwrite. Delete this Restore, \
+        "The directory of PVC {name} is or contains that of {others}, whose files the restore could overwrite. Delete this Restore, \
          and restore into another StorageClass. Deleting PVC {name} can delete those files too, unless its PersistentVolume \
          has the reclaim policy Retain. To write to that directory anyway, run {}.",
-        others.join(" and of "),
-        approval::commands(facts, &token)
+        approval_commands(facts, &token)
     );
     Some(RestoreStep::AwaitApproval(
         Reason::VolumeShared.into(),

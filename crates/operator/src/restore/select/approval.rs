@@ -5,16 +5,14 @@
 
 use crate::restore::destination::Target;
 use crate::restore::facts::{Outcome, RestoreFacts, SourceLookup};
-use crate::restore::step::RestoreStep;
+use crate::restore::step::{RestoreStep, TOKEN_DIGEST_BYTES, approval_commands};
 use holdfast_api::approval::Approval;
-use holdfast_core::command::Command;
 use holdfast_core::hash::hex_digest_of;
 use holdfast_core::restore::RestoreReason;
 use jiff::Timestamp;
 
 /// The value with which a manifest approves everything, for an application whose data does not matter.
 const ALWAYS: &str = "true";
-pub const DIGEST_BYTES: usize = 4;
 
 impl Outcome {
     /// The start of the annotation's value, which a time follows.
@@ -25,7 +23,7 @@ impl Outcome {
             Self::NoData => "empty",
         };
         let uids = [facts.restore.metadata.uid.as_deref(), facts.populating_uid()];
-        let digest = hex_digest_of(uids.into_iter().flatten(), DIGEST_BYTES);
+        let digest = hex_digest_of(uids.into_iter().flatten(), TOKEN_DIGEST_BYTES);
         format!("{name}-{digest}-")
     }
 
@@ -62,20 +60,12 @@ impl Outcome {
             Some(SourceLookup::Query(query)) => query.doubts.as_str(),
             Some(_) | None => "",
         };
-        let message = format!("{problem} {doubts}To {goal}, run {}.", commands(facts, &token));
+        let message = format!(
+            "{problem} {doubts}To {goal}, run {}.",
+            approval_commands(facts, &token)
+        );
         RestoreStep::AwaitApproval(reason, message.trim_start().to_owned(), token)
     }
-}
-
-/// The commands that grant the approval with this `token`, with and without the plugin.
-pub fn commands(facts: &RestoreFacts, token: &str) -> String {
-    let name = facts.key().name;
-    let approve = Command::new("approve")
-        .arg(format!("restore/{name}"))
-        .namespace(facts.namespace());
-    let annotate =
-        Approval::SkippedBackups.command(Some(facts.namespace()), &format!("kopiarestore/{name}"), token);
-    format!("`{approve}` or `{annotate}`")
 }
 
 fn annotation(facts: &RestoreFacts) -> Option<&str> {

@@ -2,7 +2,7 @@
 //! `spec.policy` if there is none.
 
 pub mod access;
-pub mod approval;
+mod approval;
 mod doubt;
 mod newer;
 mod repository;
