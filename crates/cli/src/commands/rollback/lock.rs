@@ -19,15 +19,13 @@ use crate::client::clock;
 use crate::client::connect::{Connection, scoped};
 use crate::client::wait::Wait;
 use crate::client::{MANAGER, objects};
+use crate::rollbacks::lease::{LEASE_DURATION, lease_name};
 use crate::rollbacks::workload::Workload;
 use crate::terminal::transcript::tell;
 
-const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// How often a rollback renews a Lease within its duration.
 const RENEWALS: u64 = 10;
 const RENEW_INTERVAL: Duration = Duration::from_millis(LEASE_DURATION.as_millis() as u64 / RENEWALS);
-/// Kubernetes' limit for the name of an object.
-const MAX_NAME_LENGTH: usize = 253;
 
 /// The error of a rollback that was paused or disconnected for so long that another one has replaced it.
 #[derive(Debug)]
@@ -227,23 +225,9 @@ impl<'a> Lock<'a> {
     }
 }
 
-/// Whether a rollback has renewed the PVC's Lease lately. This compares clocks, so it is only for messages.
-pub async fn is_running(connection: &Connection, pvc: &str) -> bool {
-    let lease = objects::find::<Lease>(connection, &lease_name(&format!("pvc/{pvc}"))).await;
-    let renewed = lease.ok().and_then(|lease| lease?.spec?.renew_time);
-    renewed.is_some_and(|time| clock::now().duration_since(time.0).unsigned_abs() < LEASE_DURATION)
-}
-
 fn post_params() -> PostParams {
     PostParams {
         dry_run: false,
         field_manager: Some(MANAGER.to_owned()),
     }
-}
-
-/// `title` is `kind/name`. Objects with very long names may share a Lease.
-fn lease_name(title: &str) -> String {
-    let name = format!("holdfast-rollback-{}", title.replace('/', "-"));
-    let name: String = name.chars().take(MAX_NAME_LENGTH).collect();
-    name.trim_end_matches(['-', '.']).to_owned()
 }

@@ -10,7 +10,7 @@ mod execute;
 mod first_reading;
 mod gitops;
 mod leftovers;
-pub mod lock;
+mod lock;
 mod permissions;
 mod plan;
 mod rest;

@@ -7,8 +7,8 @@ use super::describe::{self, LACKS_DATA, OVERWRITE_EFFECT};
 use super::tally::Subject;
 use crate::backups::candidates::Candidates;
 use crate::client::text::printable;
-use crate::commands::rollback::lock;
 use crate::recovery::plan::{Action, Plan, Step};
+use crate::rollbacks::lease;
 
 /// An existing PVC that lacks its data, and that was not overwritten.
 struct ExistingPvc<'a> {
@@ -29,7 +29,7 @@ pub async fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
                 name: choice.pvc,
             };
             let connection = recovery.connection.in_namespace(namespace);
-            if *action == Action::AskToOverwrite && lock::is_running(&connection, choice.pvc).await {
+            if *action == Action::AskToOverwrite && lease::is_running(&connection, choice.pvc).await {
                 tally.fail(subject, "A rollback of it is running. Wait until that has ended.");
                 continue;
             }

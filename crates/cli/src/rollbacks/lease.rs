@@ -1,0 +1,26 @@
+//! Names the Leases that a running rollback holds.
+
+use std::time::Duration;
+
+use k8s_openapi::api::coordination::v1::Lease;
+
+use crate::client::connect::Connection;
+use crate::client::{clock, objects};
+
+pub const LEASE_DURATION: Duration = Duration::from_secs(15);
+/// Kubernetes' limit for the name of an object.
+const MAX_NAME_LENGTH: usize = 253;
+
+/// Whether a rollback has renewed the PVC's Lease lately. This compares clocks, so it is only for messages.
+pub async fn is_running(connection: &Connection, pvc: &str) -> bool {
+    let lease = objects::find::<Lease>(connection, &lease_name(&format!("pvc/{pvc}"))).await;
+    let renewed = lease.ok().and_then(|lease| lease?.spec?.renew_time);
+    renewed.is_some_and(|time| clock::now().duration_since(time.0).unsigned_abs() < LEASE_DURATION)
+}
+
+/// `title` is `kind/name`. Objects with very long names may share a Lease.
+pub fn lease_name(title: &str) -> String {
+    let name = format!("holdfast-rollback-{}", title.replace('/', "-"));
+    let name: String = name.chars().take(MAX_NAME_LENGTH).collect();
+    name.trim_end_matches(['-', '.']).to_owned()
+}
