@@ -182,6 +182,7 @@ async fn large_listing_is_accepted_only_if_complete() {
         operator.results.finish("gap", chunks, 10_000, &sum),
         Err(InvalidScan::Missing(2, chunks))
     );
+    operator.results.forget("gap");
     assert_eq!(
         operator.post("mover", "gap", 2, &bodies[2]).await.0,
         404,

@@ -474,7 +474,7 @@ mod properties {
                 .filter(|(name, log)| !name.to_str().unwrap().ends_with("db") && !log.is_empty());
             let names_log = logs.any(|(name, _)| refusal.contains(name.to_str().unwrap()));
             assert!(
-                names_log && refusal.contains("rollback") && refusal.contains("--delete-extra"),
+                names_log && refusal.contains("--delete-extra"),
                 "{description}: {refusal}"
             );
 

@@ -109,7 +109,7 @@ async fn command_runs_on_a_copy_with_config_maps_and_without_secrets() -> Result
         .await?;
     expect(
         &reader,
-        "kubectl holdfast status -n shop",
+        "kubectl holdfast status -o wide -n shop",
         &["TEST PASSED", "(took "],
     )
     .await?;
