@@ -277,18 +277,16 @@ async fn backup_is_not_merged_with_the_write_ahead_log_of_a_crashed_database() -
 
 #[tokio::test]
 #[ignore = "slow, needs cluster, local-cluster, kopia"]
-async fn rollback_without_room_for_copies_of_hard_links_is_refused_before_the_stop() -> Result<()> {
+async fn rollback_restores_hard_links_whose_copies_would_not_fit() -> Result<()> {
     let app = App::with_class("no-room", &["small"], None).await?;
     app.limit_size("small", "24Mi").await?;
     app.exec("cd small && for n in $(seq 7); do head -c 2097152 /dev/urandom > $n && ln $n $n.link; done")
         .await?;
     app.back_up().await?;
-    // A rollback would keep the links if they still existed.
-    app.exec("rm small/*.link").await?;
     let files = app.exec("md5sum small/*").await?;
+    app.exec("rm small/*.link").await?;
 
-    let refusal = app.refused(ROLL_BACK).await?;
-    assert!(refusal.contains("Expand the PVC"), "{refusal}");
+    app.tenant.expect(ROLL_BACK, 0, "To undo").await?;
     assert_eq!(app.exec("md5sum small/*").await?, files);
     app.scenario.end().await
 }
