@@ -25,10 +25,11 @@ pub struct ClassSummary {
 /// Summarizes `all` the classes of a cluster.
 #[must_use]
 pub fn summarize(all: &[StorageClass]) -> Vec<ClassSummary> {
+    let default = drivers::default_class(all);
     let summaries = all.iter().map(|class| ClassSummary {
         name: class.name_any(),
         provisioner: class.provisioner.clone(),
-        is_default: drivers::default_class(all) == Some(class),
+        is_default: default == Some(class),
         shared_directory: drivers::shared_directory(class),
         unusable_copy: drivers::unusable_copy(class),
     });

@@ -68,23 +68,19 @@ pub fn check(facts: &RestoreFacts) -> Option<RestoreStep> {
     others.extend(foreign.first().map(|_| "a PVC in another namespace".to_owned()));
 
     let others = others.join(" and of ");
-    if facts.restore.spec.dry_run {
-        let message = format!(
+    let message = if facts.restore.spec.dry_run {
+        format!(
             "The directory of PVC {name} is or contains that of {others}, whose files a rollback would delete. Use a PVC of \
              another StorageClass. To write to that directory anyway, use restore with --overwrite, which asks for an approval."
-        );
-        return Some(RestoreStep::AwaitApproval(
-            Reason::VolumeShared.into(),
-            message,
-            token,
-        ));
-    }
-    let message = format!(
-        "The directory of PVC {name} is or contains that of {others}, whose files the restore could overwrite. Delete this Restore, \
+        )
+    } else {
+        format!(
+            "The directory of PVC {name} is or contains that of {others}, whose files the restore could overwrite. Delete this Restore, \
          and restore into another StorageClass. Deleting PVC {name} can delete those files too, unless its PersistentVolume \
          has the reclaim policy Retain. To write to that directory anyway, run {}.",
-        approval_commands(facts, &token)
-    );
+            approval_commands(facts, &token)
+        )
+    };
     Some(RestoreStep::AwaitApproval(
         Reason::VolumeShared.into(),
         message,
