@@ -305,8 +305,8 @@ pub enum Rejection {
     TargetNotEmpty,
     /// The target holds a repository.
     TargetIsRepository,
-    /// The target cannot be used as requested, for another cause than the next three. For each of those, the operator
-    /// adds a command to the message, because the mover does not know the names of the objects.
+    /// The target cannot be used as requested, and no more specific variant applies. The operator uses the specific ones to
+    /// suggest a command, which the mover cannot do because it does not know the Snapshot's name or namespace.
     TargetUnsuitable,
     /// The target has too few free bytes or inodes.
     TargetTooSmall,

@@ -25,11 +25,14 @@ const OTHERS_LIST: u32 = 0o005;
 /// The owner that an NFS client shows for a user of the server that it does not know.
 const NOBODY: u32 = 65_534;
 
-/// The entries of one volume that belong to its driver. No backup reads them, and no whole restore deletes them.
+/// The files and directories that the storage driver keeps in a volume's root, such as Synology's `#recycle`. Backups skip them,
+/// and a restore of the whole volume does not delete them.
 ///
-/// A name alone proves nothing, because an ordinary volume may have data under it. The result is the same for every user,
-/// so that a safety backup has all that its rollback deletes. An entry without metadata only holds no data at present, so a
-/// restore may write there.
+/// A name alone is not enough, because an application can use the same name. The result does not depend on the Job's user, so a
+/// safety backup includes everything that its rollback deletes.
+///
+/// The metadata is `None` for a directory that is skipped only because it holds no data. It may be the application's, so a
+/// restore can write to it.
 pub struct SystemEntries(Vec<(String, Option<Metadata>)>);
 
 impl SystemEntries {
@@ -83,17 +86,17 @@ impl SystemEntries {
         self.0.iter().find(|(name, _)| path.starts_with(name))
     }
 
-    /// Whether this name or relative path is, or is inside, an entry of the driver.
+    /// Whether `path`, relative to the volume's root, belongs to the storage driver.
     pub(crate) fn has(&self, path: impl AsRef<Path>) -> bool {
         self.find(path.as_ref()).is_some()
     }
 
-    /// The driver's entry with this name, unless a restore may write there.
+    /// The metadata of the driver's file or directory `name`, if a restore must not write to it.
     pub(crate) fn reserved(&self, name: impl AsRef<Path>) -> Option<&Metadata> {
         self.find(name.as_ref())?.1.as_ref()
     }
 
-    /// Whether the relative `path` is, or is inside, an entry of the driver or one of the [`SYSTEM_DIRECTORIES`].
+    /// Like [`Self::has`], but also true for paths under the [`SYSTEM_DIRECTORIES`], such as `lost+found`.
     pub fn contains(&self, path: impl AsRef<Path>) -> bool {
         is_in_system_directory(&path) || self.has(path)
     }

@@ -15,7 +15,7 @@ use holdfast_protocol::restore::{ExpectedChanges, Unrestored};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
-/// The length of the digest in the token of an approval.
+/// How many bytes of a hash of UIDs are in `status.approvalToken`, so that an approval applies to only one Restore and PVC.
 pub const TOKEN_DIGEST_BYTES: usize = 4;
 /// Poll interval for missing prerequisites.
 pub const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);

@@ -188,7 +188,7 @@ fn database_kind(root: &Path, surveyed: &Surveyed, watch: &Watch<'_>) -> Option<
     kinds.min()
 }
 
-/// The directories and files of the volume's databases.
+/// The paths of the databases that the `survey` has found: a data directory, or the file of a single-file database such as SQLite.
 pub(crate) fn databases(root: &Path, survey: &Survey) -> BTreeSet<PathBuf> {
     let parts = parts::recognize(root, &survey.surveyed.markers, &Watch::start(&survey.paged_files));
     let databases = parts.into_iter().filter(|(_, kind)| kind.is_database());

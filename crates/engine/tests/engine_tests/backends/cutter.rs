@@ -204,7 +204,7 @@ impl Cutter {
     }
 }
 
-/// The lines of `head`, except the headers with these `names`.
+/// Removes the headers with these `names` from the start line and headers of an HTTP message.
 fn without(head: &str, names: &[&str]) -> String {
     let is_named = |line: &str| {
         names
