@@ -68,7 +68,8 @@ struct Scans {
 struct Scan {
     namespace: String,
     registered: Instant,
-    assembly: Assembly,
+    /// Shared with [`Results::finish`], which parses it without the lock.
+    assembly: Arc<Assembly>,
     /// Whether [`Results::finish`] was called, so that registering the ID again is for another Job.
     is_finished: bool,
     /// The bytes of each chunk, by its number.
@@ -159,7 +160,7 @@ impl Results {
         let fresh = Scan {
             namespace: namespace.to_owned(),
             registered: now,
-            assembly: Assembly::default(),
+            assembly: Arc::default(),
             is_finished: false,
             sizes: BTreeMap::new(),
             uploads: sibling.map_or_else(|| Arc::new(Semaphore::new(1)), |known| Arc::clone(&known.uploads)),
@@ -186,7 +187,7 @@ impl Results {
         known.is_finished = true;
 
         // Parsing a large listing must not hold up the uploads of others.
-        let assembly = known.assembly.clone();
+        let assembly = Arc::clone(&known.assembly);
         drop(scans);
         assembly.finish(chunks, snapshots, digest)
     }
@@ -263,7 +264,7 @@ impl Results {
         }
 
         let before = known.bytes();
-        let pushed = known.assembly.push(number, body);
+        let pushed = Arc::make_mut(&mut known.assembly).push(number, body);
         match &pushed {
             Ok(()) => _ = known.sizes.insert(number, size),
             Err(_) => known.sizes.clear(),
