@@ -367,6 +367,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               discovered:
                 description: What the repository records about a discovered or adopted backup.
                 nullable: true
@@ -584,6 +585,7 @@ spec:
                         type: string
                     type: object
                 type: object
+                x-kubernetes-map-type: atomic
               display:
                 description: Values formatted for `kubectl get`. Do not parse them.
                 nullable: true
@@ -601,6 +603,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               failure:
                 description: Why the run failed.
                 nullable: true
@@ -621,6 +624,7 @@ spec:
                 - kopiaErrorClass
                 - message
                 type: object
+                x-kubernetes-map-type: atomic
               hooks:
                 description: Progress of the policy's hooks.
                 nullable: true
@@ -756,6 +760,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               interrupted:
                 description: >-
                   Retry state of a backup that met a temporary obstacle, needs another user, or
@@ -835,6 +840,7 @@ spec:
                 - jobUid
                 - nextAttemptAt
                 type: object
+                x-kubernetes-map-type: atomic
               job:
                 description: Job that runs the backup.
                 nullable: true
@@ -850,6 +856,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               observedGeneration:
                 description: Generation most recently observed by the operator.
                 format: int64
@@ -918,6 +925,7 @@ spec:
                       pin.
                     type: boolean
                 type: object
+                x-kubernetes-map-type: atomic
               pinned:
                 description: >-
                   Whether the backup is pinned in the repository, by any client. Retention never
@@ -939,6 +947,7 @@ spec:
                     nullable: true
                     type: integer
                 type: object
+                x-kubernetes-map-type: atomic
               provenance:
                 description: "Which data the backup holds, as JSON: the UIDs of the source PVC and its PersistentVolume, the lineage (where the data began), the data that was given up, the name of the policy, and a digest of its `files`. Unset if another tool took the backup."
                 nullable: true
@@ -1049,6 +1058,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               snapshot:
                 description: The backup as stored in the repository.
                 nullable: true
@@ -1081,6 +1091,7 @@ spec:
                 required:
                 - kopiaSnapshotID
                 type: object
+                x-kubernetes-map-type: atomic
               source:
                 description: >-
                   What the backup recorded about its source. With it, a restore of the whole
@@ -1234,6 +1245,7 @@ spec:
                         type: string
                     type: object
                 type: object
+                x-kubernetes-map-type: atomic
               staged:
                 description: Temporary copy of the source. Removed once the copy is deleted.
                 nullable: true
@@ -1247,6 +1259,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               stats:
                 description: Size and file counts of the backup.
                 nullable: true
@@ -1318,6 +1331,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               timing:
                 description: Start and end of the backup.
                 nullable: true
@@ -1338,6 +1352,7 @@ spec:
                     nullable: true
                     type: string
                 type: object
+                x-kubernetes-map-type: atomic
               unmanaged:
                 description: Why no retention rule will ever remove a backup.
                 enum:

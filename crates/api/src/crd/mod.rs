@@ -85,7 +85,26 @@ pub(crate) fn schedule() -> CustomResourceDefinition {
 }
 
 pub(crate) fn snapshot() -> CustomResourceDefinition {
-    with_validations(Snapshot::crd(), unsupported::SNAPSHOT, rules::SNAPSHOT)
+    with_atomic_status_fields(with_validations(
+        Snapshot::crd(),
+        unsupported::SNAPSHOT,
+        rules::SNAPSHOT,
+    ))
+}
+
+/// Keeps nested status fields out of `managedFields`, which the API server decodes three times for each object that it
+/// lists (`docs/design/runtime.md#start`). A merge patch still changes single nested fields.
+fn with_atomic_status_fields(crd: CustomResourceDefinition) -> CustomResourceDefinition {
+    let mut value = json!(crd);
+    let status = &mut value["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"];
+    let fields = status["properties"]
+        .as_object_mut()
+        .expect("a status")
+        .values_mut();
+    for field in fields.filter(|field| field["type"] == "object") {
+        field["x-kubernetes-map-type"] = json!("atomic");
+    }
+    serde_json::from_value(value).expect("a valid CRD")
 }
 
 pub(crate) fn restore() -> CustomResourceDefinition {
