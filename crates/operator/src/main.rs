@@ -45,11 +45,6 @@ fn main() -> anyhow::Result<()> {
     let settings = Settings::parse();
     init_logging(settings.log_format);
 
-    // With huge pages, every partly used 2 MiB of the heap counts fully against the pod's memory limit.
-    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(%error, "cannot disable transparent huge pages");
-    }
-
     // Some container runtimes set a soft limit of 1,024 files, which the servers' callers could use up.
     let mut open_files = getrlimit(Resource::Nofile);
     open_files.current = open_files.maximum;
