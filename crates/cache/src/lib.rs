@@ -55,6 +55,8 @@ pub enum Dirty {
     Schedule(ObjectKey),
     /// A Snapshot that is not being deleted.
     Snapshot(ObjectKey),
+    /// All compressed Snapshots, in a resync. They are finished, so they wait for the others.
+    CompressedSnapshots(Vec<Arc<ObjectKey>>),
     Restore(ObjectKey),
     Maintenance(ObjectKey),
     Replication(ObjectKey),
@@ -192,7 +194,7 @@ impl Cache {
         matching.cloned().collect()
     }
 
-    /// The metadata of the object behind a key. `None` for a deletion queue, a namespace and a PVC.
+    /// The metadata of the object behind a key. `None` for a deletion queue, a namespace, a PVC and several objects.
     #[must_use]
     pub fn metadata(&self, key: &Dirty) -> Option<kube::core::ObjectMeta> {
         let state = self.read();
@@ -204,7 +206,9 @@ impl Cache {
             Dirty::Restore(key) => &state.restores.get(key)?.metadata,
             Dirty::Maintenance(key) => &state.maintenances.get(key)?.metadata,
             Dirty::Replication(key) => &state.replications.get(key)?.metadata,
-            Dirty::DeletionQueue(_) | Dirty::Namespace(_) | Dirty::Pvc(_) => return None,
+            Dirty::DeletionQueue(_) | Dirty::Namespace(_) | Dirty::Pvc(_) | Dirty::CompressedSnapshots(_) => {
+                return None;
+            }
         };
         Some(metadata.clone())
     }

@@ -449,7 +449,7 @@ impl State {
                 let keys = self
                     .snapshots
                     .iter()
-                    .map(|(key, _)| key)
+                    .map(|(key, _)| &**key)
                     .chain(self.undecodable_deletions.keys());
                 keys.cloned().map(AnyKey::Snapshot).collect()
             }
@@ -689,12 +689,19 @@ impl State {
         dirty.extend(self.policies.keys().cloned().map(Dirty::Policy));
         dirty.extend(self.schedules.keys().cloned().map(Dirty::Schedule));
 
-        let live = self.snapshots.iter().filter(|(_, stored)| match stored {
-            Stored::Decoded(s) => s.metadata.deletion_timestamp.is_none() || s.has_hooks_finalizer(),
-            // A terminating Snapshot is never compressed.
-            Stored::Compressed(..) => true,
-        });
-        dirty.extend(live.map(|(key, _)| Dirty::Snapshot(key.clone())));
+        let mut compressed = Vec::new();
+        for (key, stored) in self.snapshots.iter() {
+            match stored {
+                // A terminating Snapshot is never compressed.
+                Stored::Compressed(..) => compressed.push(Arc::clone(key)),
+                Stored::Decoded(s) if s.metadata.deletion_timestamp.is_some() && !s.has_hooks_finalizer() => {
+                }
+                Stored::Decoded(s) => _ = dirty.insert(Dirty::Snapshot(s.key())),
+            }
+        }
+        if !compressed.is_empty() {
+            dirty.insert(Dirty::CompressedSnapshots(compressed));
+        }
 
         dirty.extend(self.restores.keys().cloned().map(Dirty::Restore));
         dirty.extend(self.replications.keys().cloned().map(Dirty::Replication));

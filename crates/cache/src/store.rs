@@ -157,9 +157,10 @@ pub(crate) struct Store {
 impl Store {
     /// Stores a Snapshot. Returns the previous version, unless that was compressed and no indexed field has changed.
     pub(crate) fn insert(&mut self, view: &Arc<SnapshotView>) -> Option<Arc<SnapshotView>> {
-        let compress =
-            self.len() >= COMPRESS_FROM && is_finished(view) && view.metadata.deletion_timestamp.is_none();
-        let stored = if compress {
+        // A resync takes compressed Snapshots last, and hooks may have paused an application.
+        let is_idle =
+            is_finished(view) && view.metadata.deletion_timestamp.is_none() && !view.has_hooks_finalizer();
+        let stored = if is_idle && self.len() >= COMPRESS_FROM {
             Stored::compact(Arc::clone(view))
         } else {
             Stored::Decoded(Arc::clone(view))
@@ -242,8 +243,8 @@ impl Store {
             .collect()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &Stored)> {
-        self.entries.iter().map(|(key, entry)| (&**key, &entry.stored))
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<ObjectKey>, &Stored)> {
+        self.entries.iter().map(|(key, entry)| (key, &entry.stored))
     }
 
     pub(crate) fn len(&self) -> usize {

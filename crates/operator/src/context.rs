@@ -8,6 +8,7 @@ use crate::recycle_bin::Review;
 use crate::repository_state::lock::Locks;
 use crate::settings::Settings;
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use holdfast_api::class_summary::ClassSummary;
 use holdfast_protocol::ids::RepositoryId;
 use holdfast_quota::snapshot_quota::SnapshotQuota;
 pub use holdfast_runtime::Error;
@@ -53,6 +54,8 @@ pub struct Context {
     pub results: Results,
     /// Where Jobs upload results. `None` until the Service IP and the CA are known.
     pub endpoint: RwLock<Option<Endpoint>>,
+    /// The StorageClasses, sorted by name. `None` until they are listed.
+    pub storage_classes: RwLock<Option<Vec<ClassSummary>>>,
     /// The cluster ID: the UID of the `kube-system` namespace.
     pub cluster: String,
     /// This process's unique holder identity in Leases.
@@ -114,6 +117,7 @@ impl Context {
                 settings.workload_identity_service_accounts.clone(),
             ),
             endpoint: RwLock::default(),
+            storage_classes: RwLock::default(),
             cluster: cluster.to_owned(),
             identity: leader::identity(&settings.pod_name),
             queues: Queues::new(settings.reconcile_concurrency),
@@ -258,6 +262,7 @@ impl Queues {
                 Dirty::Namespace(name) => self.namespaces.add(name),
                 Dirty::Pvc(key) => self.pvcs.add_after(key, MEDIUM_DELAY),
                 Dirty::Snapshot(key) => self.snapshots.add(key),
+                Dirty::CompressedSnapshots(keys) => self.snapshots.set_background(keys),
                 Dirty::Replication(key) => self.replications.add(key),
                 Dirty::Restore(key) => self.restores.add(key),
                 Dirty::Maintenance(key) => self.maintenances.add_after(key, SHORT_DELAY),

@@ -22,6 +22,8 @@ struct Inner<K> {
     running: HashMap<K, Instant>,
     /// Due keys that were moved out of `order` until a worker of their namespace is free, so that no search repeats them.
     deferred: HashMap<String, VecDeque<(Instant, K)>>,
+    /// See [`Queue::set_background`].
+    background: Vec<Arc<K>>,
     failures: HashMap<K, u32>,
     finished: u64,
 }
@@ -88,6 +90,7 @@ impl<K> Queue<K> {
             order: BTreeSet::new(),
             running: HashMap::new(),
             deferred: HashMap::new(),
+            background: Vec::new(),
             failures: HashMap::new(),
             finished: 0,
         };
@@ -120,6 +123,13 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         self.notify.notify_one();
     }
 
+    /// Replaces the keys that are added one at a time, whenever a worker finds no due key. Until then, a key that the
+    /// caller also holds costs only a pointer.
+    pub fn set_background(&self, keys: Vec<Arc<K>>) {
+        self.inner.lock().background = keys;
+        self.notify.notify_one();
+    }
+
     fn insert(inner: &mut Inner<K>, key: K, at: Instant) {
         if let Some(known) = inner.due.get(&key).copied() {
             if known <= at {
@@ -139,7 +149,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
                 let mut inner = self.inner.lock();
                 if let Some(key) = self.take_due(&mut inner) {
                     // Wake another worker for the remaining keys.
-                    if !inner.order.is_empty() {
+                    if !inner.order.is_empty() || !inner.background.is_empty() {
                         self.notify.notify_one();
                     }
                     return key;
@@ -168,7 +178,11 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         let now = Instant::now();
         loop {
             let mut due = inner.order.iter().take_while(|(at, _)| *at <= now);
-            let (at, key) = due.find(|(_, k)| !inner.running.contains_key(k))?.clone();
+            let Some((at, key)) = due.find(|(_, k)| !inner.running.contains_key(k)).cloned() else {
+                let key = Arc::unwrap_or_clone(inner.background.pop()?);
+                Self::insert(inner, key, now);
+                continue;
+            };
             inner.order.remove(&(at, key.clone()));
 
             let namespace = (self.namespace_of)(&key);
@@ -230,7 +244,8 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
     /// The number of queued keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.inner.lock().due.len()
+        let inner = self.inner.lock();
+        inner.due.len() + inner.background.len()
     }
 
     /// Whether no key is queued.

@@ -12,11 +12,14 @@ use holdfast_api::names::{
     MANAGED_BY, MANAGED_BY_LABEL, REPOSITORIES_CONFIG_MAP, REPOSITORIES_KEY, STORAGE_CLASSES_KEY,
 };
 use holdfast_runtime::queue::Next;
-use holdfast_runtime::read::{find, list};
+use holdfast_runtime::read::find;
+use holdfast_runtime::watch::{config, stream};
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::api::{Api, ListParams};
+use kube::ResourceExt as _;
 use kube::core::{ObjectMeta, PartialObjectMeta};
+use kube::runtime::watcher::Event;
+use kube::runtime::{WatchStreamExt as _, reflector};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,6 +33,9 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
     if !ctx.cache.is_synced() || ctx.cache.namespace(namespace) != CachedNamespace::Live {
         return Ok(Next::AwaitChange);
     }
+    let Some(classes) = ctx.storage_classes.read().clone() else {
+        return Ok(Next::AwaitChange);
+    };
 
     let api = ctx.api::<ConfigMap>(namespace);
     let existing = find(&api, REPOSITORIES_CONFIG_MAP).await?;
@@ -40,7 +46,6 @@ pub async fn reconcile(ctx: &Context, namespace: &str) -> Result<Next, Error> {
 
     let shared = usable.iter().filter(|view| view.key.namespace().is_none());
     let entries: Vec<_> = shared.map(|view| describe(view, namespace)).collect();
-    let classes = summarize(&list(&Api::all(ctx.client.clone()), &ListParams::default()).await?);
     let data = BTreeMap::from([
         (REPOSITORIES_KEY.to_owned(), serde_json::to_string(&entries)?),
         (STORAGE_CLASSES_KEY.to_owned(), serde_json::to_string(&classes)?),
@@ -92,18 +97,44 @@ fn config_map(data: BTreeMap<String, String>) -> ConfigMap {
     }
 }
 
-/// Requeues a namespace whenever its ConfigMap is edited or deleted, and all if a StorageClass changes. Never returns.
+/// Requeues a namespace whenever its ConfigMap is edited or deleted. Never returns.
 pub async fn watch(ctx: Arc<Context>) {
     // The operator's role allows a watch only with this selector.
     let selector = format!("metadata.name={REPOSITORIES_CONFIG_MAP}");
-    let config = holdfast_runtime::watch::config(ctx.settings.streaming_lists).fields(&selector);
-    let maps = ctx.changes_with::<PartialObjectMeta<ConfigMap>>((), config);
-    let maps = maps.map(|map| vec![map.metadata.namespace.unwrap_or_default()]);
-    let classes = ctx.changes::<PartialObjectMeta<StorageClass>>((), "");
-    let classes = classes.map(|_| ctx.cache.namespace_names(|_, _| true));
+    let config = config(ctx.settings.streaming_lists).fields(&selector);
+    let mut maps = ctx.changes_with::<PartialObjectMeta<ConfigMap>>((), config);
+    while let Some(map) = maps.next().await {
+        ctx.queues
+            .namespaces
+            .add(map.metadata.namespace.unwrap_or_default());
+    }
+}
 
-    let mut changes = futures::stream::select(maps, classes).flat_map(futures::stream::iter);
-    while let Some(namespace) = changes.next().await {
-        ctx.queues.namespaces.add(namespace);
+/// Keeps [`Context::storage_classes`] up to date, and requeues every namespace if it changes. Never returns.
+pub async fn watch_classes(ctx: Arc<Context>) {
+    let config = config(ctx.settings.streaming_lists);
+    let (store, writer) = reflector::store();
+    let events = stream::<StorageClass>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
+    let mut events = std::pin::pin!(events.reflect(writer));
+
+    while let Some(event) = events.next().await {
+        match event {
+            Err(error) => tracing::warn!(%error, "cannot watch storageclasses; retrying"),
+            Ok(Event::Init | Event::InitApply(_)) => {}
+            Ok(Event::InitDone | Event::Apply(_) | Event::Delete(_)) => {
+                let mut all: Vec<_> = store
+                    .state()
+                    .iter()
+                    .filter_map(|class| class.0.clone().ok())
+                    .collect();
+                all.sort_by_key(StorageClass::name_any);
+                let summary = summarize(&all);
+                if ctx.storage_classes.write().replace(summary.clone()) != Some(summary) {
+                    for namespace in ctx.cache.namespace_names(|_, _| true) {
+                        ctx.queues.namespaces.add(namespace);
+                    }
+                }
+            }
+        }
     }
 }

@@ -70,6 +70,8 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> Tasks {
         "ConfigMap watch",
         crate::catalog::config_map::watch(Arc::clone(ctx)),
     );
+    let watch = crate::catalog::config_map::watch_classes(Arc::clone(ctx));
+    tasks.service("StorageClass watch", watch);
     let watch = crate::jobs::driver::job_quota::watch(Arc::clone(ctx));
     tasks.service("Job quota watch", watch);
     tasks

@@ -2,5 +2,6 @@
 
 pub mod foreign;
 pub mod logs;
+pub mod start;
 pub mod tenant_faults;
 pub mod uninstalled;
