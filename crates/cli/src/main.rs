@@ -161,7 +161,7 @@ fn explain_dates(matches: &ArgMatches) {
 
 /// Runs a command, prints its output or error, and returns the exit code.
 async fn run(cli: &Cli) -> u8 {
-    let result = spinner::during(Box::pin(dispatch(cli))).await;
+    let result = spinner::during(terminal::interrupt::during(Box::pin(dispatch(cli)))).await;
 
     match result.and_then(|text| output::print(&text)) {
         Ok(()) => 0,

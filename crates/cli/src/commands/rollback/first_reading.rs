@@ -7,8 +7,8 @@ use holdfast_core::restore::SKIP_SAFETY_BACKUP;
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
-use super::permissions;
 use super::plan::VolumePlan;
+use super::{execute, permissions};
 use crate::backups::runs::{self, Run as _};
 use crate::client::connect::Connection;
 use crate::client::objects;
@@ -41,9 +41,13 @@ pub async fn run(
         return Ok(());
     }
 
-    let _notice = interrupt::Notice::new(&format!(
-        "{UNCHANGED} The unfinished safety backup is deleted by the next rollback, or six hours after it has read the volume."
-    ))?;
+    let notice = interrupt::Notice::new(UNCHANGED)?;
+    let (own, planned) = (
+        connection.in_namespace(&connection.namespace),
+        execute::safety_backups(plans),
+    );
+    notice.clean_up_with(async move { execute::cancel_safety_backups(&own, &planned).await });
+
     let read = async {
         let mut created = Vec::new();
         for (pvc, mut snapshot) in backups {

@@ -1,6 +1,7 @@
 //! Tests the reading of a volume before the application stops.
 
 use super::*;
+use crate::terminal::interrupt::INTERRUPTED;
 
 fn safety_backups(env: &TestEnv) -> Vec<String> {
     let mut all = env.names("snapshots");
@@ -64,6 +65,24 @@ async fn timeout_during_the_first_reading_stops_nothing_and_cancels_the_safety_b
     let [name] = safety_backups(&env).try_into().unwrap();
     let cancelled = env.get(&format!("snapshots/{name}"));
     assert!(cancelled["metadata"]["deletionTimestamp"].is_string());
+}
+
+#[tokio::test(start_paused = true)]
+async fn ctrl_c_during_the_first_reading_stops_nothing_and_cancels_the_safety_backup() {
+    let env = changed().await;
+    env.set_fault(Op::Read, Fault::Stall);
+    let (output, ()) = tokio::join!(env.run("rollback wiki --yes"), async {
+        tokio::time::sleep(std::time::Duration::from_mins(2)).await;
+        assert_eq!(safety_backups(&env).len(), 1);
+        INTERRUPTED.with(|interrupted| interrupted.notify_one());
+    });
+    assert_eq!(output.assert_has("interrupted. Nothing was changed").code, 1);
+
+    env.clear_faults();
+    env.advance("5m").await;
+    assert_eq!(safety_backups(&env), [""; 0]);
+    assert_eq!(env.take_steps(), "check");
+    assert_eq!(env.findings("").await, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
