@@ -48,7 +48,7 @@ mod renames;
 mod restore_tests;
 mod restores;
 mod restricted_tenants;
-mod results;
+pub mod results;
 mod safety_backups;
 mod scale;
 mod sessions;

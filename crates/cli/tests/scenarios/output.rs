@@ -4,6 +4,7 @@ use holdfast_api::names;
 use holdfast_protocol::outcome::FailureClass::{self, BackendUnreachable, OperationFailed};
 use serde_json::json;
 
+use super::results::during_rollback;
 use super::{Fault, Op, TestEnv};
 
 /// Makes the Jobs of `op` fail as a mover does that is not central.
@@ -49,15 +50,11 @@ async fn report_on_the_cluster_names_the_cluster_objects_that_it_lacks() {
 #[tokio::test(start_paused = true)]
 async fn running_rollback_is_no_finding_until_its_command_dies() {
     let env = TestEnv::protected().await;
-    env.set_fault(Op::Restore, Fault::Stall);
-    tokio::select! {
-        output = env.run("rollback wiki --yes") => panic!("{output}"),
-        () = async {
-            env.reached("restore").await;
-            assert_eq!(env.findings("").await, Vec::<String>::new());
-            assert_eq!(env.findings("-A").await, Vec::<String>::new());
-        } => {}
-    }
+    during_rollback(&env, async {
+        assert_eq!(env.findings("").await, Vec::<String>::new());
+        assert_eq!(env.findings("-A").await, Vec::<String>::new());
+    })
+    .await;
     env.settle().await;
     env.run("doctor").await.assert_has("RollbackUnfinished");
 

@@ -92,8 +92,34 @@ async fn refused_restore_leaves_nothing_behind() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn restore_of_a_path_that_is_refused_after_a_retry_leaves_nothing_behind() {
+    for flag in ["", "--skip-existing"] {
+        let env = TestEnv::protected().await;
+        env.set_fault(
+            Op::Restore,
+            Fault::Fail(FailureClass::BackendUnreachable, "an outage"),
+        );
+        let line = format!("restore wiki --path v1 --yes {flag}");
+        let (output, ()) = tokio::join!(env.run(&line), async {
+            while env
+                .list("restores")
+                .iter()
+                .all(|it| it["status"]["attempts"].is_null())
+            {
+                sleep(Duration::from_secs(1)).await;
+            }
+            env.clear_faults();
+            env.set_fault(Op::Restore, rejection("TargetUnsuitable"));
+        });
+        output.assert_has("the cause").assert_has("Nothing was changed");
+        assert_eq!(env.findings("").await, [""; 0], "{output}");
+        assert_eq!(env.names("restores"), [""; 0], "{output}");
+    }
+}
+
 /// The mover reports that it has refused the restore.
-fn rejection(why: &str) -> Fault {
+pub fn rejection(why: &str) -> Fault {
     let result = json!({ "restore": { "restored": null, "rejected": { "why": why } } });
     let error = json!({ "class": FailureClass::OperationFailed, "message": "the cause" });
     Fault::Report(json!({ "error": error, "result": result }))
@@ -166,19 +192,27 @@ async fn pvc_that_is_recreated_soon_after_a_recovery_gets_its_newest_backup() {
     assert_eq!(files(&env, "data"), "later");
 }
 
-#[tokio::test(start_paused = true)]
-async fn recovery_offers_no_overwrite_of_a_pvc_whose_rollback_is_running() {
-    let env = TestEnv::protected().await;
+/// Runs `check` while a rollback is restoring, and then ends the rollback's command as SIGKILL would.
+pub async fn during_rollback(env: &TestEnv, check: impl Future<Output = ()>) {
     env.set_fault(Op::Restore, Fault::Stall);
     tokio::select! {
         output = env.run("rollback wiki --yes") => panic!("{output}"),
         () = async {
             env.reached("restore").await;
-            let output = env.run("restore --all --yes").await;
-            assert_eq!(output.assert_has("rollback of it is running").code, 5);
-            assert!(!output.text.contains("--overwrite-pvc"), "{output}");
+            check.await;
         } => {}
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_offers_no_overwrite_of_a_pvc_whose_rollback_is_running() {
+    let env = TestEnv::protected().await;
+    during_rollback(&env, async {
+        let output = env.run("restore --all --yes").await;
+        assert_eq!(output.assert_has("rollback of it is running").code, 5);
+        assert!(!output.text.contains("--overwrite-pvc"), "{output}");
+    })
+    .await;
 
     env.advance("1m").await;
     env.run("restore --all --yes")

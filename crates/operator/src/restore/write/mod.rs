@@ -262,8 +262,11 @@ pub fn is_target_unchanged(facts: &RestoreFacts) -> bool {
     let Some(job) = &facts.job else {
         return false;
     };
-    // The Job of an earlier attempt may have written.
-    if facts.status().attempts.is_some() && !record::is_first_writer(facts) {
+    // The Job of an earlier attempt may have written. A restore of paths ends with a failure after its first write, and
+    // its mover rejects nothing once it finds the marker of such a write.
+    let may_resume =
+        facts.restore.spec.selection.is_none() || Target::of(&facts.restore).is_exclusive(&facts.restore);
+    if facts.status().attempts.is_some() && may_resume && !record::is_first_writer(facts) {
         return false;
     }
 
