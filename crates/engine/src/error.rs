@@ -7,14 +7,14 @@ use crate::diagnosis::{self, Response};
 use crate::files::shown;
 use crate::outage::Outage;
 use holdfast_protocol::text::shorten;
-use std::fmt;
 use std::path::Path;
+use std::{fmt, io};
 
 /// A longer cause would push the advice out of the Job's result.
 const MAX_CAUSE_BYTES: usize = 1_500;
 
-pub(crate) const TARGET_ADVICE: &str = "If the volume is full, expand the PVC, or restore into a larger one with \
-    --size (spec.target.pvc.capacity). Otherwise check that the Job's user can write to it";
+/// For an error of the target whose cause has no remedy of its own.
+pub(crate) const TARGET_ADVICE: &str = "Check the volume and its storage";
 /// For the Kopia engine, which alone has replication.
 pub(crate) const NO_REPOSITORY_ADVICE: &str = "Check spec.backend, including the last slash of a prefix. If the repository was lost, \
     the copy of a RepositoryReplication may hold the backups. For a new repository, set spec.create.enabled";
@@ -154,7 +154,7 @@ impl EngineError {
         error
     }
 
-    pub(crate) fn unreadable(root: &Path, cause: &std::io::Error) -> Self {
+    pub(crate) fn unreadable(root: &Path, cause: &io::Error) -> Self {
         Self::new(
             ErrorClass::Unreachable,
             format!("cannot read the repository directory {}", root.display()),
@@ -163,9 +163,16 @@ impl EngineError {
         )
     }
 
-    pub(crate) fn target(path: &Path, cause: impl fmt::Display) -> Self {
+    pub(crate) fn target(path: &Path, cause: io::Error) -> Self {
+        let advice = if crate::restore::is_out_of_room(&cause) {
+            "Expand the PVC, or restore into a larger one with --size (spec.target.pvc.capacity)"
+        } else if cause.kind() == io::ErrorKind::PermissionDenied {
+            "Restore as a user who may write there, with --user or --privileged (spec.mover)"
+        } else {
+            TARGET_ADVICE
+        };
         let context = format!("cannot restore to {}", shown(path));
-        Self::new(ErrorClass::TargetUnwritable, context, cause, TARGET_ADVICE)
+        Self::new(ErrorClass::TargetUnwritable, context, cause, advice)
     }
 
     /// Data of a backup is missing or corrupt.

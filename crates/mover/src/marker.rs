@@ -110,7 +110,11 @@ pub(crate) fn check_source(root: &Path) -> Result<(), Failed> {
 /// The error for a failure of [`Marker::create`].
 pub(crate) fn not_created(cause: io::Error) -> EngineError {
     let context = "cannot create the file that marks the volume as partly restored";
-    let advice = "Check that the volume is writable. If it is full, delete a file or expand the PVC";
+    let advice = if is_out_of_room(&cause) {
+        "Delete a file, or expand the PVC"
+    } else {
+        "Check that the volume is writable"
+    };
     EngineError::new(ErrorClass::TargetUnwritable, context, cause, advice)
 }
 

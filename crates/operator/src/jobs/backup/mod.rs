@@ -650,8 +650,7 @@ fn skipped_files(taken: &TakenSnapshot) -> Option<String> {
     (taken.files_failed > 0).then(|| {
         format!(
             "The backup completed without {} files or directories that were unreadable, as spec.errorHandling \
-             in the SnapshotPolicy allows, or that the application replaced meanwhile, which copyMethod: Snapshot \
-             avoids. With copyMethod: Direct, the Job's log lists them.",
+             in the SnapshotPolicy allows. With copyMethod: Direct, the Job's log lists them.",
             taken.files_failed
         )
     })

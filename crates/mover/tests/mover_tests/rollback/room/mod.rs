@@ -221,6 +221,7 @@ fn new_volume_that_fills_up_is_reported_as_too_small(engine: EngineKind) {
 
     assert_eq!(result(&run), &RestoreResult::TargetUnwritable);
     assert!(run.cause().contains("--size"), "{}", run.message);
+    assert!(!run.cause().contains("user"), "{}", run.message);
 }
 
 fn patch_needs_room_only_for_differing_blocks(engine: EngineKind) {
