@@ -22,13 +22,7 @@ pub struct Classes {
 
 impl Classes {
     pub async fn read(connection: &Connection) -> Result<Self> {
-        let storage = match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
-            Ok(classes) => Some(summarize(&classes)),
-            Err(error) if RequestInfo::forbidden(&error) => {
-                catalog::published(connection, STORAGE_CLASSES_KEY).await?
-            }
-            Err(error) => return Err(objects::failed("list", "storageclasses", None, error)),
-        };
+        let storage = storage_classes(connection).await?;
 
         let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotClass");
         let resource = ApiResource::from_gvk_with_plural(&kind, "volumesnapshotclasses");
@@ -58,5 +52,16 @@ impl Classes {
     /// cannot see it.
     pub fn shared_directory(&self, name: Option<&str>) -> Option<String> {
         self.get(name)?.shared_directory.clone()
+    }
+}
+
+/// [`Classes::storage`].
+pub async fn storage_classes(connection: &Connection) -> Result<Option<Vec<ClassSummary>>> {
+    match connect::list(&Api::<StorageClass>::all(connection.client.clone())).await {
+        Ok(classes) => Ok(Some(summarize(&classes))),
+        Err(error) if RequestInfo::forbidden(&error) => {
+            catalog::published(connection, STORAGE_CLASSES_KEY).await
+        }
+        Err(error) => Err(objects::failed("list", "storageclasses", None, error)),
     }
 }

@@ -11,10 +11,16 @@ pub const LEASE_DURATION: Duration = Duration::from_secs(15);
 /// Kubernetes' limit for the name of an object.
 const MAX_NAME_LENGTH: usize = 253;
 
-/// Whether a rollback has renewed the PVC's Lease lately. This compares clocks, so it is only for messages.
+/// Whether a rollback holds the PVC's Lease, and [`is_renewed`] is true.
 pub async fn is_running(connection: &Connection, pvc: &str) -> bool {
-    let lease = objects::find::<Lease>(connection, &lease_name(&format!("pvc/{pvc}"))).await;
-    let renewed = lease.ok().and_then(|lease| lease?.spec?.renew_time);
+    let lease = objects::find(connection, &lease_name(&format!("pvc/{pvc}"))).await;
+    lease.ok().flatten().is_some_and(|lease| is_renewed(&lease))
+}
+
+/// Whether the Lease was renewed lately. This compares clocks, so it is only for messages. A time far in the future,
+/// from a wrong clock, must not hide a dead rollback.
+pub fn is_renewed(lease: &Lease) -> bool {
+    let renewed = lease.spec.as_ref().and_then(|spec| spec.renew_time.as_ref());
     renewed.is_some_and(|time| clock::now().duration_since(time.0).unsigned_abs() < LEASE_DURATION)
 }
 

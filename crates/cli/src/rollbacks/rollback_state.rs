@@ -11,6 +11,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
+use super::lease::is_renewed;
 use crate::backups::restore_user::RestoreUser;
 use crate::backups::selection::Selection;
 use crate::client::clock;
@@ -143,15 +144,10 @@ impl Unfinished {
 
     /// Whether the rollback's command holds the Lease and has renewed it in time, and thus still runs.
     pub fn renews(&self, lease: &Lease) -> bool {
-        let spec = lease.spec.clone().unwrap_or_default();
-        // A time far in the future, from a wrong clock, must not hide a dead rollback.
-        let age = spec
-            .renew_time
-            .map(|time| clock::now().duration_since(time.0).abs());
-
+        let holder = lease.spec.as_ref().and_then(|spec| spec.holder_identity.as_ref());
         lease.metadata.namespace.as_ref() == Some(&self.namespace)
-            && spec.holder_identity.as_ref() == Some(&self.run.id)
-            && age.is_some_and(|age| age.as_secs() < spec.lease_duration_seconds.unwrap_or(0).into())
+            && holder == Some(&self.run.id)
+            && is_renewed(lease)
     }
 }
 

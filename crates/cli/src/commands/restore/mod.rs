@@ -25,7 +25,7 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
-use crate::protection::classes::Classes;
+use crate::protection::classes::storage_classes;
 use crate::terminal::choose::{self, Access, Request, Scans};
 use crate::terminal::submit::{self, Deleted, OutOfSight};
 use crate::terminal::{interrupt, restore_check, transcript};
@@ -358,7 +358,7 @@ async fn inherited_class(connection: &Connection, original: &str) -> Result<Opti
         return Ok(None);
     };
 
-    let is_inherited = match Classes::read(connection).await?.storage {
+    let is_inherited = match storage_classes(connection).await? {
         Some(all) => all.iter().any(|found| found.name == class),
         // The operator can check a recorded class for this user.
         None => !has_recorded_class(connection, original).await?,

@@ -103,8 +103,7 @@ pub async fn keep(
     volume: &VolumeView,
     has_foreign_files: bool,
 ) -> Result<Option<String>, Error> {
-    let is_target = volume.claim.name.starts_with(names::PRIME_PREFIX);
-    let purpose = if is_target {
+    let purpose = if OwnPvc::of(&volume.claim.name) == Some(OwnPvc::Prime) {
         Purpose::Restore
     } else {
         Purpose::Scratch
