@@ -76,11 +76,11 @@ fn record_demo(workspace: &Path, scratch: &Path) -> Result<()> {
     let run = |action, program, args: &[&str]| {
         let mut command = cmd(program, args);
         command.envs([("TERM", "xterm-256color"), ("LC_ALL", "C.UTF-8")]);
-        sh::run(action, command.current_dir(scratch))
+        sh::run(action, command.env("WORKSPACE", workspace).current_dir(scratch))
     };
 
     // Standard error has the set-up and the spinners. asciinema exits with 0 even if the demo fails.
-    let demo = "(cd ../.. && cargo xtask demo) 2> demo.log && touch passed";
+    let demo = r#"(cd "$WORKSPACE" && cargo xtask demo) 2> demo.log && touch passed"#;
     let record = ["rec", "--cols=100", "--rows=30", "--command", demo, "raw.cast"];
     run("record the demo", "asciinema", &record)?;
     ensure!(

@@ -32,7 +32,7 @@ async fn deleting_a_schedule_with_four_weeks_of_backups_is_held() {
         env.advance("1d").await;
     }
     env.advance("6h").await;
-    env.delete("snapshotschedules/wiki");
+    env.delete_as("alice", "snapshotschedules/wiki");
     env.settle().await;
 
     let console = Rc::new(Console::new(env.connection(), Vec::new()).await.unwrap());
@@ -41,7 +41,7 @@ async fn deleting_a_schedule_with_four_weeks_of_backups_is_held() {
 
     save("held-deletion", &deletions);
     assert!(
-        deletions.contains("holds the deletion of 28 backups"),
+        deletions.contains("holds the deletion of 28 backups") && deletions.contains(">alice<"),
         "{deletions}"
     );
 }
