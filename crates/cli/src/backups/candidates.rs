@@ -38,7 +38,10 @@ pub fn writer(entry: &Entry) -> String {
 pub fn explain(doubt: &Doubt, namespace: &str) -> String {
     let backup = &doubt.backup;
     let pvc = &backup.pvc;
-    let also = format!("PVC {pvc} was also backed up by {}, in {backup}.", writer(backup));
+    let also = format!(
+        "The data of PVC {pvc} was also backed up by {}, in {backup}.",
+        writer(backup)
+    );
 
     match (doubt.kind, backup.place()) {
         (_, Place::Unreachable) => {
@@ -62,7 +65,7 @@ pub fn explain(doubt: &Doubt, namespace: &str) -> String {
         ),
         (DoubtKind::OtherFiles, _) => format!("{also} That backup may exclude other files."),
         (DoubtKind::OtherCluster | DoubtKind::OtherIdentity | DoubtKind::Unreachable, _) => also,
-        (DoubtKind::IncompleteList, _) => format!("PVC {pvc} may have backups that are not listed."),
+        (DoubtKind::IncompleteList, _) => format!("Some backups of PVC {pvc} may not be listed."),
     }
 }
 

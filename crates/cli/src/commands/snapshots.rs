@@ -224,56 +224,38 @@ fn with_lost_data(
 fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     let status = snapshot.status.clone().unwrap_or_default();
     let phase = status.phase.unwrap_or(SnapshotPhase::Pending);
-    let mut state = format!("{phase:?}");
-    if phase == SnapshotPhase::Pending
-        && let Some(ready) = conditions::get(&status.conditions, conditions::READY)
-        && ready.reason != state
-    {
-        state = format!("{state},{}", ready.reason);
-    }
-
-    for (condition, flag) in [
-        (conditions::DELETION_HELD, "Held"),
-        (conditions::VANISHED, "Vanished"),
-        (conditions::UNREACHABLE, "Unreachable"),
-    ] {
-        if conditions::is_true(&status.conditions, condition) {
-            state = format!("{state},{flag}");
-        }
-    }
-
-    if lost.contains(&ObjectKey::of(snapshot)) {
-        state.push_str(",EarlierData");
-    }
-    if let Some(hostname) = other_hostname(snapshot) {
-        state = format!("{state},From:{}", printable(hostname));
-    }
-    if cluster(snapshot).is_some() {
-        state.push_str(",OtherCluster");
-    }
-    if is_safety_backup(snapshot) {
-        // Its name is long, so the usual phase is left out.
-        state = format!("{state},SafetyBackup").replace("Succeeded,", "");
-    }
+    let name = format!("{phase:?}");
+    let obstacle = conditions::get(&status.conditions, conditions::READY)
+        .filter(|ready| phase == SnapshotPhase::Pending && ready.reason != name);
+    let is_true = |condition| conditions::is_true(&status.conditions, condition);
+    let flag = |is_set: bool, word: &str| is_set.then(|| word.to_owned());
     let standing = standing(snapshot);
-    if standing.place == Place::Deleted {
-        state.push_str(",Deleted");
-    }
-    if is_incomplete(snapshot) {
-        state.push_str(",Incomplete");
-    }
-    if standing.grade == Grade::Restarted {
-        state.push_str(",Inconsistent");
-    }
-    if changed_database(snapshot).is_some() {
-        state.push_str(",DatabaseChanged");
-    }
 
-    // Retention honors a pin before a Job has stored it, and one that another client set.
-    if snapshot.spec.pin || status.pinned == Some(true) {
-        state = format!("{state},{}", conditions::PINNED);
-    }
-    state
+    let words = [
+        // The name of a safety backup is long, so the usual phase is left out.
+        flag(
+            phase != SnapshotPhase::Succeeded || !is_safety_backup(snapshot),
+            &name,
+        ),
+        obstacle.map(|ready| ready.reason.to_string()),
+        flag(is_true(conditions::DELETION_HELD), "Held"),
+        flag(is_true(conditions::VANISHED), "Vanished"),
+        flag(is_true(conditions::UNREACHABLE), "Unreachable"),
+        flag(lost.contains(&ObjectKey::of(snapshot)), "EarlierData"),
+        other_hostname(snapshot).map(|hostname| format!("From:{}", printable(hostname))),
+        flag(cluster(snapshot).is_some(), "OtherCluster"),
+        flag(is_safety_backup(snapshot), "SafetyBackup"),
+        flag(standing.place == Place::Deleted, "Deleted"),
+        flag(is_incomplete(snapshot), "Incomplete"),
+        flag(standing.grade == Grade::Restarted, "Inconsistent"),
+        flag(changed_database(snapshot).is_some(), "DatabaseChanged"),
+        // Retention honors a pin before a Job has stored it, and one that another client set.
+        flag(
+            snapshot.spec.pin || status.pinned == Some(true),
+            conditions::PINNED.name,
+        ),
+    ];
+    words.into_iter().flatten().collect::<Vec<_>>().join(",")
 }
 
 fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy) -> [String; 13] {

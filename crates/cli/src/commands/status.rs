@@ -166,7 +166,7 @@ impl Layout {
         if self.format.no_headers {
             return Some(text);
         }
-        if text.contains('*') {
+        if all.iter().any(|row| row.by_others > 0 && !row.is_being_listed) {
             text += "(* includes backups that another policy or cluster took)\n";
         }
         Some(text + "(one mark per day in UTC: ● good backup, ○ other backups, x only failures, · none)\n")

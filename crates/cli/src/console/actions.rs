@@ -24,10 +24,9 @@ use crate::backups::selection::Selection;
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::commands::{backup, protect, quota, restore, rollback, undelete};
+use crate::commands::{backup, protect, restore, rollback, undelete};
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::restore_check;
-use crate::terminal::style::Style;
 use crate::terminal::submit::OutOfSight;
 use crate::workloads::pods::pods_using;
 use crate::workloads::volumes::ReleasedVolumes;
@@ -63,11 +62,10 @@ enum Command {
     Restore(restore::Args),
     Rollback(rollback::Args),
     Undelete(undelete::Args),
-    Quota(quota::Args),
 }
 
 /// Parses and runs a command line, and returns its output.
-pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
+async fn run(connection: &Connection, words: &[String]) -> Result<String> {
     match Command::try_parse_from(words)? {
         Command::Backup(args) => Box::pin(backup::run(connection, &args)).await,
         Command::Protect(args) => Box::pin(protect::run(connection, &args)).await,
@@ -81,7 +79,6 @@ pub async fn run(connection: &Connection, words: &[String]) -> Result<String> {
             ))
             .await
         }
-        Command::Quota(args) => Box::pin(quota::run(connection, &args, Style::of(&std::io::stdout()))).await,
     }
 }
 

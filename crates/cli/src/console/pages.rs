@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::data::Data;
 use super::http::Params;
 use super::render::{PAGE_SIZE, Page, paged};
-use super::{Console, actions, approval, plot};
+use super::{Console, approval, plot};
 use crate::backups::deletions::{Deletion, State, explain_holds, summarize_holds, who_deleted};
 use crate::backups::history;
 use crate::backups::retention;
@@ -27,6 +27,7 @@ use crate::backups::runs::{self, Outcome, Run as _};
 use crate::backups::snapshots::{self, size};
 use crate::client::clock;
 use crate::commands::deletions::{self as table, Rows};
+use crate::commands::quota;
 use crate::diagnosis::health::{self, Tone};
 use crate::diagnosis::report::{PvcRow, Report};
 use crate::diagnosis::{Finding, Severity};
@@ -603,27 +604,30 @@ pub fn deletions(data: &Data, params: &Params) -> Page {
             "has_routine": all.iter().any(|deletion| deletion.is_routine() && !deletion.state.is_held()),
             "has_causes": all.iter().any(|deletion| deletion.state != State::Held),
             "group_count": policies.len(),
-            "legend": table::legend(&all, data.namespace.as_deref()).lines().collect::<Vec<_>>(),
+            "legend": table::legend(&all, data.namespace.as_deref()),
             "deleted": rows,
             "read_at": data.read_at,
         }),
     )
 }
 
-/// The output of `quota -o json`.
+/// The report of `quota`.
 pub async fn quota(console: &Console, params: &Params) -> Result<Page> {
     let namespace = params.namespace()?;
-    let mut words = Vec::from(["quota", "--output=json"].map(str::to_owned));
-    words.extend(namespace.is_none().then(|| "-A".to_owned()));
+    let report = Box::pin(quota::usage(&console.within(namespace), namespace, false)).await?;
 
-    let report: Value = serde_json::from_str(&actions::run(&console.within(namespace), &words).await?)?;
-    let all = report["namespaces"].as_array().cloned().unwrap_or_default();
+    let own = report
+        .namespaces
+        .iter()
+        .filter(|row| Some(row.namespace.as_str()) == namespace);
+    let advice = own.flat_map(|row| &row.advice);
     Ok(Page::new(
         "quota.html",
         json!({
-            "namespaces": paged(&all, params, Value::clone),
-            "notes": report["notes"],
-            "enforced": report["enforced"],
+            "namespaces": paged(&report.namespaces, params, |row| json!(row)),
+            "advice": advice.map(|line| (&line.text, line.is_command)).collect::<Vec<_>>(),
+            "notes": report.notes,
+            "enforced": report.enforced,
         }),
     ))
 }

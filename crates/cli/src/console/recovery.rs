@@ -46,16 +46,13 @@ pub async fn review(console: &Console, params: &Params) -> Result<Page> {
             is_wide: true,
         },
     );
-    let has_questions = plan
-        .steps
-        .iter()
-        .any(|step| matches!(step.action, Action::AskToRestore | Action::AskToOverwrite))
-        || (plan.has_files_of_root() && !objects.allows_root);
+    let has_questions = rows.iter().any(|row| row.asks) || (plan.has_files_of_root() && !objects.allows_root);
 
+    let step = |row: &Row<'_>| json!({ "cells": row.cells(), "asks": row.asks, "snapshot": row.snapshot });
     Ok(Page::new(
         "recovery.html",
         json!({
-            "steps": rows.iter().map(Row::cells).collect::<Vec<_>>(),
+            "steps": rows.iter().map(step).collect::<Vec<_>>(),
             "count": plan.steps.iter().filter(|step| step.action == Action::Restore).count(),
             "remarks": remarks,
             "has_questions": has_questions,

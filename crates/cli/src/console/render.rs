@@ -78,9 +78,10 @@ pub fn environment(flags: Vec<String>) -> Result<Environment<'static>> {
     environment.add_filter("duration", holdfast_core::units::duration);
     environment.add_filter("shell", |word: &str| quote(&typable(word)));
     environment.add_filter("typable", |path: &str| typable(path));
-    environment.add_filter("time", |text: String| {
+    environment.add_filter("time", |text: String, format: Option<String>| {
+        let format = format.as_deref().unwrap_or("%F %TZ");
         text.parse::<Timestamp>()
-            .map_or(text, |time| time.strftime("%Y-%m-%d %H:%M:%SZ").to_string())
+            .map_or(text, |time| time.strftime(format).to_string())
     });
     environment.add_filter("ago", |text: String| {
         text.parse::<Timestamp>()

@@ -6,7 +6,7 @@ use super::TestEnv;
 use super::history::{RECOVER, create_pvc, files, protected};
 
 const DATA: &str = "persistentvolumeclaims/data";
-pub const ERROR: &str = "PVC data is being deleted, but its volume still has the newest data";
+pub const ERROR: &str = "is being deleted, but its volume still has the newest data";
 
 /// Writes a file that no backup has, and deletes PVC `data`, which Kubernetes keeps for its pods.
 pub async fn delete_while_in_use(env: &TestEnv) {

@@ -104,13 +104,11 @@ pub fn retention(keep: &[String], schedule: &str, latest: Option<u32>) -> Result
 }
 
 /// A line that warns if the retention keeps only one backup a day of a more frequent schedule, and otherwise nothing.
-pub fn gap_note(retention: &Retention, schedule: &str) -> &'static str {
-    if is_more_than_daily(schedule) && retention.keep_hourly.is_none() {
+pub fn gap_note(retention: &Retention, schedule: &str) -> Option<&'static str> {
+    (is_more_than_daily(schedule) && retention.keep_hourly.is_none()).then_some(
         "The schedule runs more than once a day, but the policy keeps no hourly backups. To keep them, add hourly=24 to \
-         the rules in --keep.\n"
-    } else {
-        ""
-    }
+         the rules in --keep.",
+    )
 }
 
 /// The field for a period of `--keep`.

@@ -85,16 +85,18 @@ pub fn plan(
         .timezone
         .as_deref()
         .or_else(|| default_timezone(state, &reference));
-    let remarks = format!("{gap}{}", consistency_notes(is_point_in_time, pvcs.len()));
+    let mut remarks = consistency_notes(is_point_in_time, pvcs.len());
+    remarks.splice(..0, gap.map(str::to_owned));
 
     Ok(PolicyPlan {
         summary: format!(
             "Policy {name} backs up PVC {} to repository {}.\n  Reads: {reads}\n  User: {user}\n  Schedule: {} ({})\n  \
-             Keeps: {keeps}\n  Verifies: weekly{cache}\n{remarks}",
+             Keeps: {keeps}\n  Verifies: weekly{cache}\n{}\n",
             pvc_names.join(", "),
             reference.name,
             describe_schedule(cron),
             zone.unwrap_or("UTC"),
+            remarks.join("\n"),
         ),
         remarks,
         policy: PlannedObject::new(policy(state, name, spec, &pvc_names))?,
@@ -232,18 +234,18 @@ pub fn schedule(
     PlannedObject::new(new)
 }
 
-fn consistency_notes(is_point_in_time: bool, volumes: usize) -> String {
+fn consistency_notes(is_point_in_time: bool, volumes: usize) -> Vec<String> {
     let warning = if is_point_in_time {
         UNSYNCED_WRITES_WARNING
     } else {
         LIVE_COPY_WARNING
     };
 
-    let mut notes = format!("{warning}\n");
+    let mut notes = vec![warning.to_owned()];
     if volumes > 1 {
-        notes.push_str(&format!(
+        notes.push(format!(
             "The {volumes} volumes are not captured at one instant, but databases come first. For one instant, the \
-             policy needs VolumeSnapshots and hooks that pause the application (spec.hooks).\n"
+             policy needs VolumeSnapshots and hooks that pause the application (spec.hooks)."
         ));
     }
     notes

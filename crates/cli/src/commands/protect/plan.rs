@@ -81,8 +81,8 @@ pub struct PolicyPlan {
     pub takes_backup: bool,
     /// The choices and their reasons.
     pub summary: String,
-    /// The warnings that end the summary of a new policy, one per line.
-    pub remarks: String,
+    /// The warnings that end the summary of a new policy.
+    pub remarks: Vec<String>,
     /// Whether the command asks for backups as root.
     pub requests_root: bool,
     /// Set if existing backups come under other retention rules.

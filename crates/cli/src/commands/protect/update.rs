@@ -63,8 +63,8 @@ pub fn plan(
         && (changes_retention || args.schedule.is_some())
     {
         let keeps = choose::describe_retention(retention);
-        let gap = choose::gap_note(retention, cron);
-        summary.push_str(format!("\n  Keeps: {keeps}\n{gap}").trim_end());
+        summary.push_str(&format!("\n  Keeps: {keeps}"));
+        summary.extend(choose::gap_note(retention, cron).map(|note| format!("\n{note}")));
     }
     summary.push_str(&suspension_notes(state, current));
 
@@ -92,7 +92,7 @@ pub fn plan(
         takes_backup: !new.suspend && !may_prune && (policy.changes() || needs_first_backup),
         sources,
         summary,
-        remarks: String::new(),
+        remarks: Vec::new(),
         requests_root: args.privileged == Some(true),
         pruning_warning: (!warnings.is_empty()).then(|| warnings.join("\n")),
         policy,
@@ -168,7 +168,7 @@ pub fn plan_copy(
 
     Ok(PolicyPlan {
         summary: format!("Policy {name} backs up PVC {}.", sources.added.join(", ")),
-        remarks: String::new(),
+        remarks: Vec::new(),
         takes_backup: !spec.suspend,
         requests_root: args.privileged == Some(true),
         pruning_warning: create::adoption_warning(state, args, &sources.added),

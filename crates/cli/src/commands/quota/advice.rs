@@ -2,6 +2,7 @@
 //! advice repeats the verdict in the message of one that waits.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use holdfast_api::approval::NOW;
 use holdfast_api::ledger::{BackupStore, LayoutPreset};
@@ -11,11 +12,13 @@ use holdfast_quota_core::capability::VELERO;
 use holdfast_quota_core::inventory::COZYSTACK_DRIVERS;
 use holdfast_quota_core::{Ledger, State};
 use kube::ResourceExt as _;
+use serde_with::SerializeDisplay;
 
 use super::read::Cluster;
 use super::report::Namespace;
 use crate::backups::{runs, snapshots, unmanaged};
 use crate::client::MANAGER;
+use crate::client::text::printable;
 
 const AWAITS_LISTINGS: &str = "Cozystack applications: if a BackupStore lists the bucket, deleted data counts until two \
     listings in a row miss it, which takes 6 to 12 hours by default. An administrator can request each listing at once.";
@@ -30,8 +33,35 @@ const UNLISTED: &str = "Only a BackupStore lists a bucket. For the Job \
 const ADMINISTRATOR: &str =
     "An administrator can also raise the limit, or write off data that no longer exists.";
 
-/// How to free quota in the namespace, one line for each way. A command is indented on a line of its own.
-pub fn of(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
+/// A paragraph of advice, or a command. It is displayed with the command indented.
+#[derive(Debug, Clone, PartialEq, Eq, SerializeDisplay)]
+pub struct Line {
+    pub text: String,
+    pub is_command: bool,
+}
+
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.is_command { "  " } else { "" }, self.text)
+    }
+}
+
+fn prose(text: impl Into<String>) -> Line {
+    Line {
+        text: text.into(),
+        is_command: false,
+    }
+}
+
+fn command(text: String) -> Line {
+    Line {
+        text,
+        is_command: true,
+    }
+}
+
+/// How to free quota in the namespace.
+pub fn of(namespace: &Namespace, cluster: &Cluster) -> Vec<Line> {
     if namespace.used_bytes == 0 && namespace.used_count == 0 {
         return Vec::new();
     }
@@ -51,52 +81,54 @@ pub fn of(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
     }
     if has_cozystack_backups {
         advice.extend(for_cozystack(namespace, cluster));
-        advice.push(ADMINISTRATOR.to_owned());
+        advice.push(prose(ADMINISTRATOR));
     }
     advice
 }
 
 /// How to free the quota that Holdfast's own backups use.
-fn for_snapshots(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
+fn for_snapshots(namespace: &Namespace, cluster: &Cluster) -> Vec<Line> {
     let name = &namespace.namespace;
     if let Some(snapshot) = cluster.waiting_backup(name) {
-        return vec![format!(
+        return vec![prose(format!(
             "{}: {}",
             snapshots::argument(snapshot),
             runs::message(snapshot)
-        )];
+        ))];
     }
     // Nobody should delete data because of a charge that may be too high.
     if namespace.parts.estimated > 0 {
-        return vec!["Wait a few minutes until Holdfast has measured the usage.".to_owned()];
+        return vec![prose("Wait a few minutes until Holdfast has measured the usage.")];
     }
 
     if namespace.limit_reached {
-        return vec![format!(
+        return vec![prose(format!(
             "Do not delete backups yet, because that may not help. A backup that has to wait says what makes room. To find \
              out now, run `{}`.",
             Command::new("backup POLICY").namespace(name)
-        )];
+        ))];
     }
 
     let mut advice = Vec::new();
     for group in unmanaged::groups(cluster.snapshots_in(name), &cluster.repositories) {
-        let text = unmanaged::describe(&group, &group.brief_advice());
-        advice.extend(text.lines().map(str::to_owned));
+        advice.push(prose(printable(&group.to_string())));
+        for step in group.brief_advice() {
+            advice.push(command(format!("{}  # {}", printable(&step.command), step.note)));
+        }
     }
     advice
 }
 
 /// How to free the quota that the backups of Cozystack applications use.
-fn for_cozystack(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
+fn for_cozystack(namespace: &Namespace, cluster: &Cluster) -> Vec<Line> {
     let stores = match cluster.stores.as_deref() {
-        Some([]) => return vec![NO_STORE.to_owned()],
+        Some([]) => return vec![prose(NO_STORE)],
         stores => stores.unwrap_or_default(),
     };
 
-    let mut advice = vec![AWAITS_LISTINGS.to_owned()];
+    let mut advice = vec![prose(AWAITS_LISTINGS)];
     advice.extend(stores.iter().map(request_listing));
-    advice.push(COZYSTACK.to_owned());
+    advice.push(prose(COZYSTACK));
 
     match cluster
         .ledger
@@ -105,25 +137,25 @@ fn for_cozystack(namespace: &Namespace, cluster: &Cluster) -> Vec<String> {
     {
         Some(drivers) if drivers.is_empty() => {}
         Some(drivers) => {
-            advice.push(format!(
+            advice.push(prose(format!(
                 "{UNLISTED} Drivers that no BackupStore names: {}.",
                 drivers.join(", ")
-            ));
+            )));
             let names = stores.iter().filter_map(|store| store.metadata.name.as_ref());
-            advice.extend(names.map(|name| format!("  kubectl edit backupstore {name}")));
+            advice.extend(names.map(|name| command(format!("kubectl edit backupstore {name}"))));
         }
         // A tenant cannot see which backups are still counted.
-        None => advice.push(UNLISTED.to_owned()),
+        None => advice.push(prose(UNLISTED)),
     }
     advice
 }
 
-/// The indented command that lists the store's bucket now. It has two lines, so that it fits a terminal.
-fn request_listing(store: &BackupStore) -> String {
+/// The command that lists the store's bucket now. It has two lines, so that it fits a terminal.
+fn request_listing(store: &BackupStore) -> Line {
     let name = store.name_any();
     let annotate = format!("kubectl annotate backupstore {name} --overwrite --field-manager={MANAGER}");
 
-    format!("  {annotate} \\\n    {LIST_REQUESTED_AT}={NOW}")
+    command(format!("{annotate} \\\n    {LIST_REQUESTED_AT}={NOW}"))
 }
 
 /// The strategy kinds of the namespace's deleted backups that no bucket listing looks for.

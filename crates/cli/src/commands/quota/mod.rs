@@ -17,16 +17,20 @@ use anyhow::Result;
 use clap::Subcommand;
 use k8s_openapi::api::core::v1::ResourceQuota;
 
+use self::report::Report;
 use crate::backups::{catalog, selection};
 use crate::client::clock;
 use crate::client::connect::Connection;
 use crate::client::objects;
-use crate::terminal::output::Output;
+use crate::terminal::output::{Format, Output};
 use crate::terminal::style::Style;
+
+const OUTPUT_HELP: &str =
+    "Output format. `wide` adds the breakdown of the usage and the largest quota records";
 
 /// Arguments of `quota`.
 #[derive(Debug, clap::Args)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(args_conflicts_with_subcommands = true, mut_arg("output", |arg| arg.help(OUTPUT_HELP)))]
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
@@ -36,12 +40,8 @@ pub struct Args {
     /// Show only namespaces with a ResourceQuota that matches this label selector.
     #[arg(short = 'l', long)]
     selector: Option<String>,
-    /// Output format. `wide` adds the breakdown of the usage and the largest quota records.
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
-    /// Print only the rows of the main table.
-    #[arg(long)]
-    no_headers: bool,
+    #[command(flatten)]
+    format: Format,
 }
 
 #[derive(Debug, Subcommand)]
@@ -62,8 +62,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 }
 
-async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
+/// Reads the usage of the connection's `namespace`, or of all for `None`. `is_wide` adds what only `-o wide` shows.
+pub async fn usage(connection: &Connection, namespace: Option<&str>, is_wide: bool) -> Result<Report> {
     let mut cluster = read::read(connection, namespace).await?;
     // The chart can install the quota alone, and an accountant may not list Snapshots.
     if namespace.is_some()
@@ -72,15 +72,21 @@ async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Resul
         cluster.snapshots = snapshots;
         let visible = catalog::repositories_of(connection, namespace).await;
         cluster.repositories = visible.map(|visible| visible.repositories).unwrap_or_default();
-        if args.output == Output::Wide {
+        if is_wide {
             cluster.backups = selection::names(connection).await.unwrap_or_default();
         }
     }
     // The ResourceQuotas have everything but the Artifacts that `-o wide` lists.
-    if namespace.is_some() && cluster.ledger.is_none() && args.output != Output::Wide {
+    if namespace.is_some() && cluster.ledger.is_none() && !is_wide {
         cluster.notes.clear();
     }
-    let mut report = report::report(&cluster, namespace);
+    Ok(report::report(&cluster, namespace))
+}
+
+async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Result<String> {
+    let format = args.format;
+    let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
+    let mut report = usage(connection, namespace, format.is_wide()).await?;
 
     if let Some(selector) = &args.selector {
         let quotas = objects::list::<ResourceQuota>(connection, namespace, Some(selector)).await?;
@@ -88,14 +94,16 @@ async fn show_usage(connection: &Connection, args: &Args, style: Style) -> Resul
         report.namespaces.retain(|row| selected.contains(&row.namespace));
     }
 
-    match args.output {
-        Output::Table | Output::Wide if args.no_headers => {
-            Ok(render::overview(&report.namespaces, args.output, false))
-        }
-        Output::Table | Output::Wide => {
-            Ok(render::text(&report, namespace, args.output, clock::now(), style))
-        }
-        Output::Json | Output::Yaml | Output::Name => args.output.serialize(&report),
+    match format.output {
+        Output::Table | Output::Wide if format.no_headers => Ok(render::overview(&report.namespaces, format)),
+        Output::Table | Output::Wide => Ok(render::text(
+            &report,
+            namespace,
+            format.output,
+            clock::now(),
+            style,
+        )),
+        Output::Json | Output::Yaml | Output::Name => format.output.serialize(&report),
     }
 }
 

@@ -5,13 +5,11 @@ use holdfast_api::names;
 use jiff::Timestamp;
 
 use super::report::{Item, Namespace, Report, Store, UsageSource};
-use crate::terminal::output::{Output, cell};
+use crate::terminal::output::{Column, Format, Output, cell};
 use crate::terminal::style::{Style, ago, bytes};
 
-/// The width of the default tables, in columns.
+/// The width of the tables below the overview, in columns.
 const WIDTH: u16 = 100;
-/// The number of the overview's columns without `-o wide`.
-const DEFAULT_COLUMNS: usize = 5;
 
 /// Renders the overview table, plus details if a single namespace was requested. [`Output::Wide`] adds the breakdown.
 pub fn text(report: &Report, only: Option<&str>, output: Output, now: Timestamp, style: Style) -> String {
@@ -21,7 +19,7 @@ pub fn text(report: &Report, only: Option<&str>, output: Output, now: Timestamp,
             "No namespace has a backup limit or counted backups. Backups of PVCs count only under a limit.\n",
         );
     } else {
-        text.push_str(&overview(&report.namespaces, output, true));
+        text.push_str(&overview(&report.namespaces, output.into()));
         text.push_str(match report.enforced {
             Some(true) => "\nLimits are enforced.\n",
             Some(false) => "\nLimits are not enforced, because the Helm value quota.enforcement is false.\n",
@@ -72,25 +70,21 @@ fn align_amounts(table: &mut Table) {
     }
 }
 
-pub fn overview(namespaces: &[Namespace], output: Output, has_headers: bool) -> String {
-    let wide = output == Output::Wide;
-    let header = [
-        "NAMESPACE",
-        "SIZE",
-        "LIMIT",
-        "COUNT",
-        "LIMIT",
-        "RETAINED",
-        "PENDING DELETION",
-        "UNREPORTED",
-        "UNACCOUNTED",
+pub fn overview(namespaces: &[Namespace], format: Format) -> String {
+    let wide = |heading| Column::new(heading).shown_if(format.is_wide());
+    let columns = [
+        Column::new("NAMESPACE"),
+        Column::new("SIZE"),
+        Column::new("LIMIT"),
+        Column::new("COUNT"),
+        Column::new("LIMIT"),
+        wide("RETAINED"),
+        wide("PENDING DELETION"),
+        wide("UNREPORTED"),
+        wide("UNACCOUNTED"),
     ];
-    let columns = if wide { header.len() } else { DEFAULT_COLUMNS };
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.add_row_if(|_, _| has_headers, &header[..columns]);
 
-    for namespace in namespaces {
+    let rows = namespaces.iter().map(|namespace| {
         let gone = if namespace.exists == Some(false) {
             " (no such namespace)"
         } else {
@@ -102,30 +96,19 @@ pub fn overview(namespaces: &[Namespace], output: Output, has_headers: bool) -> 
         };
         let parts = &namespace.parts;
         let mark = if parts.estimated > 0 { " (estimate)" } else { "" };
-        let row = [
+        [
             format!("{}{gone}", namespace.namespace),
             known(bytes(namespace.used_bytes) + mark),
-            namespace.hard_bytes.map_or_else(|| "-".to_owned(), bytes),
+            cell(namespace.hard_bytes.map(bytes)),
             known(namespace.used_count.to_string()),
-            namespace
-                .hard_count
-                .map_or_else(|| "-".to_owned(), |hard| hard.to_string()),
+            cell(namespace.hard_count),
             known(bytes(parts.retained)),
             known(bytes(parts.pending_purge)),
             known(parts.unreported.to_string()),
             known(parts.unaccounted.map_or_else(|| "?".to_owned(), bytes)),
-        ];
-        table.add_row(&row[..columns]);
-    }
-
-    align_amounts(&mut table);
-    if has_headers && !wide {
-        return fitted(table) + "\n";
-    }
-    table
-        .lines()
-        .map(|line| format!("{}\n", line.trim_end()))
-        .collect()
+        ]
+    });
+    format.table(columns, rows)
 }
 
 /// The limits and the usage of one namespace. `report` also has the ancestors whose limits the namespace shares.
@@ -235,7 +218,8 @@ fn usage(namespace: &Namespace, output: Output, style: Style) -> String {
 fn breakdown(namespace: &Namespace, style: Style) -> String {
     let parts = &namespace.parts;
     let mut text = format!("\n{}\n", style.strong("Usage breakdown"));
-    let mut table = new_table(&["", ""]);
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
     for (label, value) in [
         (
             "attributed: data of existing Snapshots and Backups",
@@ -269,9 +253,7 @@ fn breakdown(namespace: &Namespace, style: Style) -> String {
     }
 
     align_amounts(&mut table);
-    // Drop the empty header row.
-    let rendered = table.trim_fmt();
-    text.push_str(&format!("{}\n", rendered.trim_start_matches('\n')));
+    text.push_str(&format!("{}\n", table.trim_fmt()));
 
     if !namespace.largest.is_empty() {
         text.push_str(&format!(

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_with::skip_serializing_none;
 
+use super::advice::Line;
 use super::read::Cluster;
 use crate::backups::quota::DIMENSIONS;
 
@@ -82,7 +83,7 @@ pub struct Namespace {
     /// Warnings about misconfigured quotas.
     pub warnings: Vec<String>,
     /// How to free quota.
-    pub advice: Vec<String>,
+    pub advice: Vec<Line>,
 }
 
 /// An application, directory or child tenant that uses backup storage.

@@ -151,7 +151,7 @@ fn namespace_report_has_breakdown_limits_and_inherited_usage() {
 }
 
 #[test]
-fn default_output_fits_100_columns_and_leaves_the_breakdown_to_wide() {
+fn details_fit_100_columns_and_leave_the_breakdown_to_wide() {
     let long = format!("tenant-{}", "x".repeat(56));
     let mut all = records();
     for n in 0..3 {
@@ -176,7 +176,9 @@ fn default_output_fits_100_columns_and_leaves_the_breakdown_to_wide() {
     for only in [None, Some("tenant-a"), Some(&*long)] {
         let text = render::text(&report(&cluster, only), only, Output::Table, at(0), Style::PLAIN);
         let text = crate::terminal::wrap::to_width(&text, 100);
-        assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
+        // As in kubectl, a row of the main table stays on one line.
+        let mut below = text.lines().skip_while(|line| !line.is_empty());
+        assert!(below.all(|line| line.chars().count() <= 100), "{text}");
         assert_eq!(text.contains("Etcd/control"), only.is_some(), "{text}");
         assert!(
             text.contains("LIMIT") && !text.contains("RETAINED") && !text.contains("breakdown"),
@@ -317,8 +319,16 @@ fn limit_is_not_reached_while_admission_lets_backups_run() {
 fn deleted_backup_is_explained_before_any_advice_to_delete_more() {
     let advice = report(&cluster(), Some("tenant-a")).namespaces.remove(0).advice;
 
-    assert!(advice[0].contains("until two listings"), "{advice:?}");
-    assert!(advice[1].contains("kubectl annotate backupstore"), "{advice:?}");
+    assert!(advice[0].text.contains("until two listings"), "{advice:?}");
+    assert!(
+        advice[1].text.contains("kubectl annotate backupstore"),
+        "{advice:?}"
+    );
+    assert!(!advice[0].is_command && advice[1].is_command, "{advice:?}");
+}
+
+fn advice(cluster: &Cluster) -> String {
+    json!(report(cluster, Some("tenant-a")).namespaces[0].advice).to_string()
 }
 
 #[test]
@@ -327,7 +337,7 @@ fn no_listing_is_promised_without_a_backup_store() {
         stores: Some(Vec::new()),
         ..cluster()
     };
-    let advice = report(&cluster, Some("tenant-a")).namespaces[0].advice.concat();
+    let advice = advice(&cluster);
 
     assert!(
         advice.contains("no BackupStore") && !advice.contains("hours"),
@@ -351,7 +361,6 @@ fn deleted_run_of_an_undeclared_driver_names_strategy_kinds() {
         ledger: Some(ledger(&[serde_json::from_value(stuck).unwrap()])),
         ..cluster()
     };
-    let advice = |cluster: &Cluster| report(cluster, Some("tenant-a")).namespaces[0].advice.concat();
     for part in [
         "spec.layout.strategyKinds",
         "names: Job.",

@@ -148,9 +148,12 @@ pub fn protect(found: &Move<'_>, policy: Option<&SnapshotPolicy>) -> Step {
     if policy.is_some_and(|policy| Manager::of(&policy.metadata).is_some()) {
         Step::new(
             protect.flag("--dry-run").option("-o", "yaml"),
-            "prints the manifests to commit",
+            "in either case: prints the manifests to commit",
         )
     } else {
-        Step::new(protect, "asks first, and says if the copy method changes")
+        Step::new(
+            protect,
+            "in either case: asks first, and says if the copy method changes",
+        )
     }
 }

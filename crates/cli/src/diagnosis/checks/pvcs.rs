@@ -277,7 +277,6 @@ fn follow_move(index: &Index<'_>, volume: &Volume<'_>, pvc: &ObjectName, found: 
     let namespace = &volume.health.namespace;
     if index.inventory.policy_of(namespace, &pvc.name).is_none() {
         steps.insert(1, moves::protect(found, volume.policy));
-        steps[1].note.insert_str(0, "in either case: ");
     }
     steps
 }

@@ -290,15 +290,15 @@ fn new_policy(
     }
 
     let mut args = args.clone();
-    let mut remark = String::new();
+    let mut remark = None;
     if group.is_workload
         && let Some(policy) = state.inventory.policy_of_workload(&state.namespace, &group.name)
     {
         inherit(state, policy, &mut args);
-        remark = format!(
-            "It copies the schedule and retention of policy {}, but no hooks.\n",
+        remark = Some(format!(
+            "It copies the schedule and retention of policy {}, but no hooks.",
             policy.name_any()
-        );
+        ));
     }
     check_repository(state, &args)?;
 
@@ -308,7 +308,7 @@ fn new_policy(
 
     let mut planned = plan::for_groups(state, &args, &[group])?;
     for policy in &mut planned.policies {
-        policy.remarks.push_str(&remark);
+        policy.remarks.extend(remark.clone());
     }
     Ok(planned)
 }
@@ -361,7 +361,7 @@ fn resume(state: &NamespaceState, args: &Args, policy: &SnapshotPolicy) -> Resul
         schedule,
         pvcs: policy.reported_pvcs().into_iter().map(str::to_owned).collect(),
         summary: format!("Policy {name} has no backup yet."),
-        remarks: String::new(),
+        remarks: Vec::new(),
         requests_root: update::is_privileged(policy),
         pruning_warning: None,
         sources: SourceChanges::default(),
@@ -382,8 +382,8 @@ pub fn describe(namespaces: &[NamespacePlan]) -> String {
                 rows.push(row(&plan.state, policy, pvc, cache));
                 all_caches = all_caches.saturating_add(cache);
             }
-            for remark in policy.remarks.lines().chain(policy.pruning_warning.as_deref()) {
-                let policies = remarks.entry(remark).or_default();
+            for remark in policy.remarks.iter().chain(&policy.pruning_warning) {
+                let policies = remarks.entry(remark.as_str()).or_default();
                 policies.push(format!("{}/{}", plan.namespace(), policy.name()));
             }
         }

@@ -101,7 +101,9 @@ pub struct Row<'a> {
     namespace: &'a str,
     pvc: &'a str,
     action: &'static str,
-    snapshot: Option<String>,
+    /// Whether the action needs the user's decision.
+    pub asks: bool,
+    pub snapshot: Option<String>,
     started: Option<Timestamp>,
     bytes: Option<i64>,
     new: NewPvc,
@@ -150,6 +152,7 @@ impl<'a> Row<'a> {
             namespace: plan.name(),
             pvc: choice.pvc,
             action: label(*action),
+            asks: matches!(action, Action::AskToRestore | Action::AskToOverwrite),
             ..Self::default()
         };
 
@@ -157,7 +160,7 @@ impl<'a> Row<'a> {
             row.remarks.push(reason.to_owned());
         }
         if let Action::Terminating(pvc) = action {
-            row.remarks.push(pvc.to_string());
+            row.remarks.push(being_deleted(*pvc));
         }
         if action.creates() || action.overwrites() {
             row.snapshot = Some(choice.snapshot.name_any());
@@ -214,6 +217,7 @@ impl<'a> Row<'a> {
             .filter(|time| !backups.is_accepted_since(pvc, *time))
         {
             row.action = label(Action::AskToRestore);
+            row.asks = true;
             row.remarks
                 .push(format!("Its earlier data is in the backup of {earlier:.0}."));
         }
@@ -259,7 +263,7 @@ pub fn rows<'a>(plan: &Plan<'a>, storage: &Storage) -> Vec<Row<'a>> {
 /// Says why no backup of a PVC can be chosen, and what to do.
 pub fn no_choice(plan: &Plan<'_>, pvc: &str) -> String {
     if let Some(terminating) = plan.objects.pvc(pvc).and_then(TerminatingPvc::of) {
-        return terminating.to_string();
+        return being_deleted(terminating);
     }
     let request = Request {
         at: plan.at,
@@ -389,13 +393,14 @@ pub fn remarks(rows: &[Row<'_>], layout: Layout) -> String {
     differences + &remarks
 }
 
-/// `SUBJECT: TEXT` and a newline. Omits the subject if the text starts with it.
-pub fn line_about(subject: &str, text: &str) -> String {
-    if text.starts_with(&format!("{subject} ")) {
-        format!("{text}\n")
-    } else {
-        format!("{subject}: {text}\n")
-    }
+/// The remark on a PVC that is being deleted. It follows the name of the PVC.
+pub fn being_deleted(pvc: TerminatingPvc<'_>) -> String {
+    format!(
+        "It is being deleted, but its volume still has the newest data, unless its disk is gone. {} To keep the \
+         volume, run `{}`.",
+        pvc.advice(),
+        pvc.retain_command()
+    )
 }
 
 /// One line for each distinct text of the rows, which starts with the PVCs that have it.
@@ -416,7 +421,7 @@ fn group_by_text<'a>(
 
     let lines = groups
         .into_iter()
-        .map(|(text, pvcs)| line_about(&format!("PVC {}", layout.names(pvcs)), &printable(text)));
+        .map(|(text, pvcs)| format!("PVC {}: {}\n", layout.names(pvcs), printable(text)));
     layout.paragraphs(lines)
 }
 

@@ -41,7 +41,7 @@ pub async fn count_left_out(recovery: &Recovery<'_>, plans: &[Plan<'_>]) {
             match *action {
                 Action::Skip(reason) => tally.skip(subject, reason),
                 Action::Blocked(reason) => tally.fail(subject, reason),
-                Action::Terminating(pvc) => tally.fail(subject, pvc.paragraph()),
+                Action::Terminating(pvc) => tally.fail(subject, describe::being_deleted(pvc)),
                 Action::AskToOverwrite if choice.concern.is_none() => {
                     existing.push(ExistingPvc {
                         namespace,

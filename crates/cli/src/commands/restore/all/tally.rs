@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use holdfast_core::units;
 
-use super::describe::{Layout, line_about};
+use super::describe::Layout;
 use crate::client::failure::{Code, failure};
 
 /// What was left out.
@@ -84,8 +84,7 @@ impl Group {
             Cause::Failure => "",
             Cause::UserChoice => " (left out on purpose)",
         };
-        let subject = format!("{} {}{note}", self.kind, layout.names(titles));
-        line_about(&subject, &self.reason)
+        format!("{} {}{note}: {}\n", self.kind, layout.names(titles), self.reason)
     }
 }
 
