@@ -1,5 +1,7 @@
 //! Tests that the console shows the correct state of each action, also when it waits or fails. The real reconcilers run.
 
+mod chromium;
+
 use holdfast_protocol::outcome::FailureClass;
 
 use super::*;
@@ -277,8 +279,8 @@ async fn failing_session_gives_a_message_and_an_expired_one_is_replaced() {
     .await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn undeleting_beyond_the_quota_warns_and_succeeds() {
+/// The quota has no room for the backup in the recycle bin.
+async fn deleted_backup_beyond_the_quota() -> TestEnv {
     let env = quota::protected(&[("v1", 1 << 30)]).await;
     env.ok("backup wiki").await;
     env.delete(&format!("snapshots/{}", env.names("snapshots")[0]));
@@ -291,6 +293,12 @@ async fn undeleting_beyond_the_quota_warns_and_succeeds() {
         json!({ "spec": { "template": pod } }),
     );
     env.advance("2m").await;
+    env
+}
+
+#[tokio::test(start_paused = true)]
+async fn undeleting_beyond_the_quota_warns_and_succeeds() {
+    let env = deleted_backup_beyond_the_quota().await;
     with_tasks(env, async |live| {
         live.act("undelete?ns=shop&all=yes", "").await;
         let page = live.expect_state("1m", "Succeeded").await;
@@ -299,16 +307,22 @@ async fn undeleting_beyond_the_quota_warns_and_succeeds() {
     .await;
 }
 
+/// The PVCs `data` and `db` have two backups each, all in the recycle bin.
+async fn deleted_backups_of_two_pvcs() -> TestEnv {
+    let env = TestEnv::unprotected(&["shop"], &["data", "db"]).await;
+    env.ok("protect deployment/wiki").await;
+    env.ok("backup wiki").await;
+    for name in env.names("snapshots") {
+        env.delete(&format!("snapshots/{name}"));
+    }
+    env.settle().await;
+    env
+}
+
 #[tokio::test(start_paused = true)]
 async fn undeleting_all_of_a_filtered_list_leaves_other_pvcs_alone() {
     for has_policy in [true, false] {
-        let env = TestEnv::unprotected(&["shop"], &["data", "db"]).await;
-        env.ok("protect deployment/wiki").await;
-        env.ok("backup wiki").await;
-        for name in env.names("snapshots") {
-            env.delete(&format!("snapshots/{name}"));
-        }
-        env.settle().await;
+        let env = deleted_backups_of_two_pvcs().await;
         if !has_policy {
             env.delete("snapshotpolicies/wiki");
         }
@@ -338,8 +352,8 @@ async fn undeleting_all_of_a_filtered_list_leaves_other_pvcs_alone() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn recovery_that_leaves_a_decision_open_is_partial_unless_it_restored_nothing() {
+/// PVC `data` is missing. PVC `posts` was created again, so it needs a decision.
+async fn missing_and_recreated_pvc() -> TestEnv {
     let env = TestEnv::unprotected(&["shop"], &["data"]).await;
     env.add_application("shop", "blog", &["posts"]).await;
     env.ok("protect --all --yes").await;
@@ -348,6 +362,12 @@ async fn recovery_that_leaves_a_decision_open_is_partial_unless_it_restored_noth
     }
     env.settle().await;
     env.add_application("shop", "blog", &["posts"]).await;
+    env
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_that_leaves_a_decision_open_is_partial_unless_it_restored_nothing() {
+    let env = missing_and_recreated_pvc().await;
     with_tasks(env, async |live| {
         for state in ["Partial", "Failed"] {
             live.act("restore?ns=shop&all=1", "").await;

@@ -5,11 +5,13 @@
 mod failures;
 mod versions;
 
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use holdfast_browser::{Chromium, ENTER, TAB};
 use holdfast_e2e::deletions::is_held;
 use holdfast_e2e::scenario::{DATA_PVC, Scenario};
 use holdfast_e2e::{Lab, eventually, pods};
@@ -20,12 +22,8 @@ use tokio::process::{Child, Command};
 
 use crate::cli::{User, plugin};
 
-const DRIVER: &str = "/usr/bin/chromedriver";
 /// A file's name and contents that would add an element to a page that did not escape them.
 const HOSTILE: &str = "<img src=x id=injected>.html";
-/// WebDriver's codes of keys.
-const TAB: &str = "\u{e004}";
-const ENTER: &str = "\u{e007}";
 
 /// A script that lists what is wrong with the page on a screen that is `arguments[0]` pixels wide.
 const LAYOUT_FAULTS: &str = "
@@ -40,105 +38,38 @@ const LAYOUT_FAULTS: &str = "
 /// The width of a small phone, in CSS pixels.
 const PHONE_WIDTH: u32 = 360;
 
-/// Starts a server, and returns the rest of the first line of its output that contains `marker`.
-async fn serve(command: &mut Command, marker: &str) -> Result<(Child, String)> {
-    let mut child = command.stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
+/// Starts the console, and returns it with its link.
+async fn console(user: &User, namespace: &str) -> Result<(Child, String)> {
+    let mut child = Command::new(plugin()?)
+        .args(["ui", "-n", namespace])
+        .env("KUBECONFIG", &user.kubeconfig)
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()?;
     let mut lines = BufReader::new(child.stdout.as_mut().context("no stdout")?).lines();
-    let rest = loop {
-        let line = lines
-            .next_line()
-            .await?
-            .with_context(|| format!("{command:?} ended"))?;
-        if let Some((_, rest)) = line.split_once(marker) {
-            break rest.to_owned();
+    let link = loop {
+        let line = lines.next_line().await?.context("the console has ended")?;
+        if let Some((_, link)) = line.split_once("Open ") {
+            break link.to_owned();
         }
     };
-    Ok((child, rest))
+    Ok((child, link))
 }
 
-async fn console(user: &User, namespace: &str) -> Result<(Child, String)> {
-    let mut command = Command::new(plugin()?);
-    command
-        .args(["ui", "-n", namespace])
-        .env("KUBECONFIG", &user.kubeconfig);
-    serve(&mut command, "Open ").await
-}
+/// Chromium, with steps that wait for a cluster.
+struct Browser(Chromium);
 
-/// A WebDriver session.
-struct Browser {
-    agent: ureq::Agent,
-    url: String,
-    _driver: Child,
-}
+impl Deref for Browser {
+    type Target = Chromium;
 
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = self.agent.delete(&self.url).call();
+    fn deref(&self) -> &Chromium {
+        &self.0
     }
 }
 
 impl Browser {
-    async fn start(downloads: &Path) -> Result<Self> {
-        let (driver, port) = serve(Command::new(DRIVER).arg("--port=0"), "successfully on port ").await?;
-        let config = ureq::Agent::config_builder()
-            .http_status_as_error(false)
-            .proxy(None);
-        let mut this = Self {
-            agent: config.build().into(),
-            url: format!("http://127.0.0.1:{}/session", port.trim_end_matches('.')),
-            _driver: driver,
-        };
-        let options = json!({
-            "args": ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-proxy-server", "--window-size=1280,1100"],
-            "prefs": { "download.default_directory": downloads },
-        });
-        let wanted = json!({ "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "SEVERE" } });
-        let session = this.call("", Some(json!({ "capabilities": { "alwaysMatch": wanted } })))?;
-        this.url = format!(
-            "{}/{}",
-            this.url,
-            session["sessionId"].as_str().context("no session")?
-        );
-        Ok(this)
-    }
-
-    /// Sends a command: a POST with a body, and otherwise a GET.
-    fn call(&self, path: &str, body: Option<Value>) -> Result<Value> {
-        let url = format!("{}{path}", self.url);
-        let mut response = match body {
-            Some(body) => self.agent.post(&url).send(body.to_string())?,
-            None => self.agent.get(&url).call()?,
-        };
-        let text = response.body_mut().read_to_string()?;
-        ensure!(response.status().is_success(), "{path}: {text}");
-        Ok(serde_json::from_str::<Value>(&text)?["value"].take())
-    }
-
-    fn open(&self, url: &str) -> Result<()> {
-        self.call("/url", Some(json!({ "url": url }))).map(drop)
-    }
-
-    /// The URL path of the first element that an XPath matches.
-    fn find(&self, xpath: &str) -> Result<String> {
-        let found = self.call("/element", Some(json!({ "using": "xpath", "value": xpath })))?;
-        let id = found
-            .as_object()
-            .and_then(|fields| fields.values().next()?.as_str());
-        Ok(format!("/element/{}", id.context("no element")?))
-    }
-
-    fn text(&self, xpath: &str) -> Result<String> {
-        let text = self.call(&format!("{}/text", self.find(xpath)?), None)?;
-        Ok(text.as_str().unwrap_or_default().to_owned())
-    }
-
-    /// Focuses an element and types, which fails for an element that the keyboard cannot reach.
-    fn press(&self, xpath: &str, keys: &str) -> Result<()> {
-        self.call(
-            &format!("{}/value", self.find(xpath)?),
-            Some(json!({ "text": keys })),
-        )
-        .map(drop)
+    fn start(downloads: &Path) -> Result<Self> {
+        Chromium::start(downloads).map(Self)
     }
 
     /// Activates the first link or button with this label, and waits for `expected`.
@@ -330,7 +261,7 @@ async fn tenant_rescues_files_and_backups_and_an_administrator_approves() -> Res
     let tenant = admin.with_role(&scenario, "tenant", "edit").await?;
     let (_tenant_console, home) = console(&tenant, &scenario.namespace).await?;
     let downloads = tempfile::tempdir()?;
-    let browser = Browser::start(downloads.path()).await?;
+    let browser = Browser::start(downloads.path())?;
 
     browser.open(&home)?;
     let tab = json!([{ "type": "keyDown", "value": TAB }, { "type": "keyUp", "value": TAB }]);

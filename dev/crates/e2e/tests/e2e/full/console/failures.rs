@@ -32,7 +32,7 @@ async fn read_during_outage(target: &str, cause: &str) -> Result<()> {
 
     let (_console, home) = console(&User::new(&scenario)?, ns).await?;
     let downloads = tempfile::tempdir()?;
-    let browser = Browser::start(downloads.path()).await?;
+    let browser = Browser::start(downloads.path())?;
     browser.open(&home)?;
     browser.choose(DATA_PVC, "1 backup").await?;
     browser.choose("Browse files", "notes/").await?;

@@ -61,7 +61,7 @@ async fn each_version_of_a_database_is_restored_and_downloaded_with_its_own_log(
     let user = User::new(&scenario)?;
     let (_console, home) = console(&user, &scenario.namespace).await?;
     let downloads = tempfile::tempdir()?;
-    let browser = Browser::start(downloads.path()).await?;
+    let browser = Browser::start(downloads.path())?;
     let open = async |page: &str, backup: &str, path: &str, expected: &str| {
         let (base, query) = home.split_once('?').context("no query")?;
         browser.open(&format!(
