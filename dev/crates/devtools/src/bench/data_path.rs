@@ -6,6 +6,7 @@ mod commands;
 mod engine_cli;
 mod everyday;
 mod files;
+mod full_size;
 mod latency;
 mod pack_order;
 pub mod process;
@@ -185,6 +186,11 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
     part("commands", &|| {
         runtime.block_on(Box::pin(commands::measure(&fixtures)))
     });
+    for (name, volume) in full_size::Volume::ALL {
+        part(&format!("full-size-{name}"), &|| {
+            runtime.block_on(Box::pin(full_size::measure(&fixtures, volume, limits)))
+        });
+    }
     Ok(())
 }
 

@@ -29,13 +29,17 @@ const LATENCY: Duration = Duration::from_millis(30);
 /// Gives the first file of [`files::fill_script`] contents that no backup has.
 pub const CHANGE_ONE_FILE: &str = "head -c 100 /dev/urandom > 0/0";
 
+/// Records and checks the contents of the files of [`files::fill_script`].
+pub const CHECKSUMS: &str = "find [0-9]* -type f | xargs md5sum > checksums";
+pub const VERIFY_CHECKSUMS: &str = "md5sum -c checksums > /dev/null";
+
 /// A cluster with Holdfast installed, and an S3 server. Dropping it deletes both.
 pub struct Cluster<'a> {
     terminal: Terminal,
     /// The address at which the node reaches this machine.
     host: Ipv4Addr,
     _guard: ClusterGuard<'a>,
-    s3: Seaweed,
+    pub s3: Seaweed,
 }
 
 impl<'a> Cluster<'a> {
@@ -59,24 +63,41 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Starts an application, runs the script `fill` in its volume, and backs it up to a new repository. Its namespace, its
-    /// repository's prefix and the Service that leads to the S3 server are named after the engine.
+    /// Starts an application, runs the script `fill` in its volume, and backs it up to a new repository. Its namespace and its
+    /// repository's prefix are named after the engine.
     pub async fn protect(&self, engine: EngineKind, fill: &str) -> Result<Application<'_>> {
         let name = format!("{engine:?}").to_lowercase();
+        let application = self.prepare(&name, engine, &format!("{name}/"), fill).await?;
+        application
+            .run(&format!("kubectl holdfast protect deployment/{APP}"))
+            .await?;
+        Ok(application)
+    }
+
+    /// Like [`Self::protect`] up to the backup, in the namespace `name` and with the repository at `prefix`.
+    pub async fn prepare(
+        &self,
+        name: &str,
+        engine: EngineKind,
+        prefix: &str,
+        fill: &str,
+    ) -> Result<Application<'_>> {
         let application = Application {
             terminal: &self.terminal,
-            namespace: name.clone(),
+            namespace: name.to_owned(),
             engine,
             proxy: Proxy::with_latency(LATENCY),
         };
 
         let address = application.proxy.listen(self.host, self.s3.address)?;
+        let mut pvc = objects::pvc(name, APP);
+        pvc["spec"]["resources"]["requests"]["storage"] = "12Gi".into();
         let workload = [
-            objects::namespace(&name, "bench"),
-            objects::pvc(&name, APP),
-            objects::idle_deployment(&name, APP, TOOLS_IMAGE, APP),
+            objects::namespace(name, "bench"),
+            pvc,
+            objects::idle_deployment(name, APP, TOOLS_IMAGE, APP),
         ];
-        for object in s3_proxy::service(&name, address).into_iter().chain(workload) {
+        for object in s3_proxy::service(name, address).into_iter().chain(workload) {
             self.terminal.lab.create(object).await?;
         }
         application
@@ -84,15 +105,13 @@ impl<'a> Cluster<'a> {
             .await?;
         application.exec(fill).await?;
 
+        let engine = format!("{engine:?}").to_lowercase();
         let init = format!(
             "echo {PASSWORD} | AWS_ACCESS_KEY_ID={KEY_ID} AWS_SECRET_ACCESS_KEY={PASSWORD} kubectl holdfast init \
-             --endpoint http://{name}.default.svc:9000 --password-file /dev/stdin s3://{BUCKET}/{name}/ --engine {name}"
+             --endpoint http://{name}.default.svc:9000 --password-file /dev/stdin s3://{BUCKET}/{prefix} --engine {engine}"
         );
         // A new Service refuses connections until kube-proxy has added its endpoints.
         eventually("the repository to connect", || application.run(&init)).await?;
-        application
-            .run(&format!("kubectl holdfast protect deployment/{APP}"))
-            .await?;
         Ok(application)
     }
 }

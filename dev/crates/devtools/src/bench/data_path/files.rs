@@ -88,6 +88,14 @@ pub fn fill_script(count: u32, bytes: u32, levels: usize) -> String {
     )
 }
 
+/// Like [`fill_script`] for one level and text files of 1 kB, but without a process for each file.
+pub fn many_files_script(count: u32) -> String {
+    format!(
+        r#"seq 0 {} | xargs mkdir; base64 -w 1000 {RANDOM} | awk "{{ f = int(n / 100) \"/\" (n + 0); print > f; close(f); if (++n == {count}) exit }}""#,
+        (count - 1) / 100
+    )
+}
+
 /// Writes `bytes` of new contents into an existing file at `offset`, which may be its end.
 pub fn overwrite(path: &Path, offset: u64, bytes: u64) -> Result<()> {
     let mut file = File::options().write(true).open(path)?;

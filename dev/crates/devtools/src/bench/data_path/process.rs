@@ -67,6 +67,22 @@ pub fn measure_server(
     })
 }
 
+/// Awaits `work`. Also returns the highest memory in MiB of any process with this `name`, including its descendants.
+pub async fn with_peak_of<T>(name: &str, work: impl Future<Output = T>) -> (T, f64) {
+    let has_name =
+        |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|own| own.trim() == name);
+    let (mut work, mut peak) = (std::pin::pin!(work), 0.0_f64);
+    loop {
+        // Reading every process takes a few milliseconds.
+        if let Ok(result) = tokio::time::timeout(4 * SAMPLE_INTERVAL, &mut work).await {
+            return (result, peak);
+        }
+        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        peak = pids.filter(has_name).map(tree_mebibytes).fold(peak, f64::max);
+    }
+}
+
 /// Starts `command`, and measures it until `finish` has waited for it.
 fn observe(mut command: Command, finish: impl FnOnce(Child) -> Result<()> + Send) -> Result<Usage> {
     ensure!(

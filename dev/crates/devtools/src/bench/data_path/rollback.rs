@@ -3,7 +3,7 @@
 use anyhow::{Context as _, Result};
 use holdfast_protocol::work::EngineKind;
 
-use super::application::{APP, Application, CHANGE_ONE_FILE, Cluster};
+use super::application::{APP, Application, CHANGE_ONE_FILE, CHECKSUMS, Cluster, VERIFY_CHECKSUMS};
 use super::files::{CHANGED_MEBIBYTES, DEEP_LEVELS, FILE_BYTES, FILES, RANDOM, fill_script};
 use super::{ENGINES, Fixtures, Limits};
 use crate::bench::report::{Goal, Report};
@@ -12,7 +12,6 @@ use crate::bench::report::{Goal, Report};
 const MEBIBYTES: u32 = 2048;
 /// 100 Mbit/s.
 const BYTES_PER_SECOND: f64 = 12.5e6;
-const CHECKSUMS: &str = "find [0-9]* -type f | xargs md5sum > checksums";
 
 /// Rolls back one changed file. The traffic is that of the whole command: its dry run, safety backup and restore.
 pub(super) async fn one_file(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
@@ -168,7 +167,7 @@ async fn roll_back(application: &Application<'_>, change: &str) -> Result<f64> {
         .downtime(&format!("kubectl holdfast rollback {APP} --yes"))
         .await?;
     application
-        .exec("md5sum -c checksums > /dev/null")
+        .exec(VERIFY_CHECKSUMS)
         .await
         .context("the restored files differ")?;
     Ok(downtime)
