@@ -19,6 +19,10 @@ use std::path::Path;
 /// How many copies of entries and chunks are compared by their paths. A forged backup can have any number.
 const MAX_REPEATS: usize = 1_000_000;
 
+/// A verification reads all or none of the chunks that start in such a part of a pack, so that small files share a request. A
+/// pack of 20 MB has so many parts that one percent almost never misses it.
+const SAMPLED_PART_BYTES: u64 = 32 << 10;
+
 /// The contents of files that a check downloads. Except with [`Self::OnlyListings`], it checks that all others exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataToRead<'a> {
@@ -139,7 +143,13 @@ pub(crate) fn find_damage<'s>(
 ) -> Result<Vec<Damage>, EngineError> {
     // Selects the same chunks wherever they are referenced in this run.
     let sampler = RandomState::new();
-    let should_read = |chunk: &Chunk| sampler.hash_one(chunk) % 100 < u64::from(read_percent);
+    let should_read = |chunk: &Chunk| {
+        let draw = match source.locate(chunk) {
+            Some(range) => sampler.hash_one((range.pack, range.offset / SAMPLED_PART_BYTES)),
+            None => sampler.hash_one(chunk),
+        };
+        draw % 100 < u64::from(read_percent)
+    };
 
     let mut walk = ChunkWalk::new(source, Scope::Verified);
     let mut check = Check::new(source, None);

@@ -14,6 +14,7 @@ on_both_engines! {
     default_check_finds_that_a_few_large_files_are_archived, "needs kopia";
     verification_reads_a_part_of_one_large_file: "slow", "slow, needs kopia";
     verification_downloads_only_its_sample: "slow", "slow, needs kopia";
+    small_files_of_a_sample_share_requests: "slow", "slow, needs kopia";
 }
 
 fn quick_check(read_percent: u8) -> Operation {
@@ -100,6 +101,19 @@ fn verification_downloads_only_its_sample(mut bucket: Bucket) {
         println!("{read_percent} percent: {bytes} bytes");
         assert!(megabytes.contains(&(bytes / 1_000_000)));
     }
+}
+
+fn small_files_of_a_sample_share_requests(bucket: Bucket) {
+    for number in 0..2_000 {
+        let path = bucket.fixture.path(&format!("source/{number}"));
+        fs::write(path, random_bytes(500)).unwrap();
+    }
+    let items = vec![bucket.fixture.item("first")];
+    bucket.run(Operation::Backup { items });
+
+    // Of these, up to 32 are for the sample of the newest backup.
+    let requests = bucket.downloads_of(|| bucket.run(quick_check(50)));
+    assert!((1..100).contains(&requests), "{requests} requests");
 }
 
 #[test]
