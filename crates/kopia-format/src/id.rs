@@ -58,7 +58,11 @@ impl FromStr for ContentId {
             [prefix @ b'g'..=b'z', digits @ ..] => (*prefix, digits),
             digits => (0, digits),
         };
-        let id = hex::decode(digits).ok().and_then(|hash| Self::new(prefix, &hash));
+        let mut hash = [0; MAX_HASH_BYTES];
+        let id = hash.get_mut(..digits.len() / 2).and_then(|hash| {
+            const_hex::decode_to_slice(digits, hash).ok()?;
+            Self::new(prefix, hash)
+        });
         id.ok_or_else(|| Error::invalid("object ID", "it is not a hash"))
     }
 }
@@ -68,10 +72,10 @@ impl fmt::Display for ContentId {
         if self.is_metadata() {
             write!(f, "{}", char::from(self.prefix))?;
         }
-        // A backup formats an ID several times for each file, and `hex::encode` would allocate each time.
+        // A backup formats an ID several times for each file, and `const_hex::encode` would allocate each time.
         let mut digits = [0; 2 * MAX_HASH_BYTES];
         let digits = &mut digits[..2 * self.hash().len()];
-        hex::encode_to_slice(self.hash(), digits).map_err(|_| fmt::Error)?;
+        const_hex::encode_to_slice(self.hash(), digits).map_err(|_| fmt::Error)?;
         f.write_str(str::from_utf8(digits).map_err(|_| fmt::Error)?)
     }
 }

@@ -1,7 +1,8 @@
 //! Finds the pack that holds a content.
 //!
 //! A shared repository can have many more contents than fit in a Job's memory. The index therefore consists of sorted runs,
-//! of which all but the last are in temporary files. A lookup reads one page of each run.
+//! of which all but the last are in temporary files. A lookup reads one page of each run. Hashes are spread evenly, so their
+//! first bits also tell where to look in the last run. A binary search of it would miss the processor's cache at almost every step.
 
 use crate::id::HASH_BYTES;
 use crate::index_blob::number;
@@ -16,17 +17,19 @@ use std::sync::Arc;
 /// 42 MiB of memory.
 const RUN_RECORDS: usize = if cfg!(test) { 200 } else { 1 << 20 };
 const PAGE_RECORDS: usize = 64;
+/// The average number of records in a slot of the last run.
+const SLOT_RECORDS: usize = 4;
 
 pub(crate) const MANIFEST_PREFIX: u8 = b'm';
 
-/// A content's prefix and the start of its hash.
-type Key = [u8; KEY_BYTES];
-const KEY_BYTES: usize = 1 + HASH_BYTES;
+/// The start of a content's hash, by which records are sorted.
+type Key = u128;
+const KEY_BYTES: usize = HASH_BYTES;
 
-/// An encoded [`IndexEntry`]: its key, whether it is deleted, and six numbers.
+/// An encoded [`IndexEntry`]: its key, its prefix, whether it is deleted, and six numbers.
 type Record = [u8; RECORD_BYTES];
 const RECORD_BYTES: usize = NUMBERS_OFFSET + 6 * size_of::<u32>();
-const NUMBERS_OFFSET: usize = KEY_BYTES + 1;
+const NUMBERS_OFFSET: usize = KEY_BYTES + 2;
 
 /// Where and how a content is stored. Locations sort by pack and offset.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,8 +73,9 @@ impl IndexEntry {
         let numbers = [self.time, pack, offset, stored_bytes, plain_bytes, compression];
 
         let mut record = [0; RECORD_BYTES];
-        record[..KEY_BYTES].copy_from_slice(&key(&self.id));
-        record[KEY_BYTES] = self.is_deleted.into();
+        record[..KEY_BYTES].copy_from_slice(&self.id.hash()[..KEY_BYTES]);
+        record[KEY_BYTES] = self.id.prefix();
+        record[KEY_BYTES + 1] = self.is_deleted.into();
         record[NUMBERS_OFFSET..].copy_from_slice(numbers.map(u32::to_be_bytes).as_flattened());
         record
     }
@@ -83,7 +87,7 @@ impl IndexEntry {
         Self {
             id,
             time,
-            is_deleted: record[KEY_BYTES] != 0,
+            is_deleted: record[KEY_BYTES + 1] != 0,
             location: Location {
                 pack,
                 offset,
@@ -95,21 +99,21 @@ impl IndexEntry {
     }
 }
 
-fn key(id: &ContentId) -> Key {
-    let mut key = [id.prefix(); KEY_BYTES];
-    key[1..].copy_from_slice(&id.hash()[..HASH_BYTES]);
-    key
+/// The key of a hash or a [`Record`].
+fn key_of(bytes: &[u8]) -> Key {
+    bytes.first_chunk().copied().map_or(0, Key::from_be_bytes)
 }
 
-fn key_of(record: &Record) -> &[u8] {
-    &record[..KEY_BYTES]
+/// Divides the keys into `count` ranges of equal size.
+fn slot_of(key: Key, count: usize) -> usize {
+    (((key >> 64) * count as Key) >> 64) as usize
 }
 
 /// [`RUN_RECORDS`] sorted records in a file without a name.
 struct StoredRun {
     file: File,
-    /// The first record of each page.
-    pages: Vec<Record>,
+    /// The first key of each page.
+    pages: Vec<Key>,
 }
 
 impl StoredRun {
@@ -119,17 +123,18 @@ impl StoredRun {
         file.write_all(records.as_flattened())?;
         Ok(Self {
             file,
-            pages: records.iter().step_by(PAGE_RECORDS).copied().collect(),
+            pages: records
+                .iter()
+                .step_by(PAGE_RECORDS)
+                .map(|first| key_of(first))
+                .collect(),
         })
     }
 
     /// The pages that can have records with this key.
-    fn read_pages(&self, key: &[u8]) -> io::Result<Vec<Record>> {
-        let first_page = self
-            .pages
-            .partition_point(|first| key_of(first) < key)
-            .saturating_sub(1);
-        let end_page = self.pages.partition_point(|first| key_of(first) <= key);
+    fn read_pages(&self, key: Key) -> io::Result<Vec<Record>> {
+        let first_page = self.pages.partition_point(|first| *first < key).saturating_sub(1);
+        let end_page = self.pages.partition_point(|first| *first <= key);
         let start = first_page * PAGE_RECORDS;
         let end = RUN_RECORDS.min(end_page * PAGE_RECORDS);
 
@@ -150,6 +155,8 @@ struct Pack {
 pub struct Index {
     stored_runs: Vec<StoredRun>,
     last_run: Vec<Record>,
+    /// Where each [slot](slot_of) starts in `last_run`.
+    slots: Vec<u32>,
     packs: Vec<Pack>,
     manifests: BTreeSet<ContentId>,
     watermark: u64,
@@ -161,22 +168,29 @@ impl Index {
     /// # Errors
     /// If a temporary file cannot be read.
     pub fn find(&self, id: &ContentId) -> Result<Option<IndexEntry>, Error> {
-        let key = &key(id)[..];
-        let mut entries = Vec::new();
+        let key = key_of(id.hash());
+        let rank = |entry: &IndexEntry| (entry.time, !entry.is_deleted, self.pack_name(entry.location.pack));
+        let mut newest = None;
         let mut search = |records: &[Record]| {
             let start = records.partition_point(|record| key_of(record) < key);
-            let matching = records[start..].iter().take_while(|record| key_of(record) == key);
-            entries.extend(matching.map(|record| IndexEntry::decode(*id, record)));
+            let matching = records[start..]
+                .iter()
+                .take_while(|record| key_of(*record) == key)
+                .filter(|record| record[KEY_BYTES] == id.prefix());
+            let entries = matching.map(|record| IndexEntry::decode(*id, record));
+            newest = newest.into_iter().chain(entries).max_by_key(rank);
         };
 
-        search(&self.last_run);
+        let slot = slot_of(key, self.slots.len());
+        let start_of = |slot| {
+            self.slots
+                .get(slot)
+                .map_or(self.last_run.len(), |start: &u32| *start as usize)
+        };
+        search(&self.last_run[start_of(slot)..start_of(slot + 1)]);
         for run in &self.stored_runs {
             search(&run.read_pages(key).map_err(temporary_file_failed)?);
         }
-
-        let newest = entries
-            .into_iter()
-            .max_by_key(|entry| (entry.time, !entry.is_deleted, self.pack_name(entry.location.pack)));
         Ok(newest.filter(|entry| !entry.is_deleted || u64::from(entry.time) > self.watermark))
     }
 
@@ -238,7 +252,7 @@ impl IndexBuilder {
     pub fn add(&mut self, entry: &IndexEntry) -> Result<(), Error> {
         let index = &mut self.index;
         if index.last_run.len() == RUN_RECORDS {
-            index.last_run.sort_unstable();
+            index.last_run.sort_unstable_by_key(|record| key_of(record));
             let run = StoredRun::write(&self.directory, &index.last_run).map_err(temporary_file_failed)?;
             index.stored_runs.push(run);
             index.last_run.clear();
@@ -257,8 +271,15 @@ impl IndexBuilder {
     /// Contents that were deleted until the Unix time `watermark` will not be found.
     #[must_use]
     pub fn finish(mut self, watermark: u64) -> Index {
-        self.index.last_run.sort_unstable();
-        self.index.last_run.shrink_to_fit();
+        let Index { last_run, slots, .. } = &mut self.index;
+        last_run.sort_unstable_by_key(|record| key_of(record));
+        last_run.shrink_to_fit();
+
+        let count = last_run.len().div_ceil(SLOT_RECORDS);
+        for (position, record) in last_run.iter().enumerate() {
+            slots.resize(slot_of(key_of(record), count) + 1, position as u32);
+        }
+        slots.resize(count, last_run.len() as u32);
         self.index.watermark = watermark;
         self.index
     }

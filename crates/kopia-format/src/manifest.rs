@@ -69,7 +69,10 @@ pub struct NewManifest {
 
 /// Gives each of the `manifests` an ID. Returns the IDs, and the content that holds the manifests.
 pub(crate) fn encode(manifests: &[NewManifest], now: Timestamp) -> Result<(Vec<String>, Vec<u8>), Error> {
-    let ids: Vec<_> = manifests.iter().map(|_| hex::encode(random::<16>())).collect();
+    let ids: Vec<_> = manifests
+        .iter()
+        .map(|_| const_hex::encode(random::<16>()))
+        .collect();
     let entries: Vec<_> = (manifests.iter().zip(&ids))
         .map(|(new, id)| json!({ "id": id, "labels": new.labels, "modified": now, "data": new.data }))
         .collect();

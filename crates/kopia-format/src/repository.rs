@@ -7,9 +7,11 @@ use crate::{
     Manifest, ObjectId, Storage, Writer, index_blob, manifest, try_in_parallel,
 };
 use parking_lot::{Mutex, RwLock};
+use std::cell::RefCell;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use zstd::bulk::Decompressor;
 
 /// kopia splits an index at about half of this size.
 const MAX_INDEX_BLOB_BYTES: u64 = 1 << 30;
@@ -368,8 +370,12 @@ fn merge(mut wanted: Vec<Wanted>, reserve: impl Fn(u32) -> Option<u64>) -> Vec<R
 
 /// `None` if the data is invalid, or longer than the index says.
 pub(crate) fn decompress(compressed: &[u8], location: &Location) -> Option<Vec<u8>> {
+    // Setting up a decompressor takes longer than decompressing a small file.
+    thread_local!(static ZSTD: RefCell<Decompressor<'static>> = RefCell::default());
+
     let frames = compressed.strip_prefix(&location.compression.to_be_bytes())?;
-    zstd::bulk::decompress(frames, location.plain_bytes as usize).ok()
+    ZSTD.with_borrow_mut(|zstd| zstd.decompress(frames, location.plain_bytes as usize))
+        .ok()
 }
 
 /// The hash that precedes the first `-` in the name of an index blob.
@@ -379,5 +385,5 @@ pub(crate) fn hash_in_name(name: &str) -> Option<Vec<u8>> {
         .next()?
         .as_bytes()
         .last_chunk::<{ 2 * HASH_BYTES }>()?;
-    hex::decode(digits).ok()
+    const_hex::decode(digits).ok()
 }

@@ -69,7 +69,7 @@ impl Session {
         // kopia ends an ID with the number of months since the year 2000.
         let month = (now.as_second() - 946_684_800) / (30 * 86_400);
         Self {
-            id: format!("s{}{month:x}", hex::encode(random::<8>())),
+            id: format!("s{}{month:x}", const_hex::encode(random::<8>())),
             started: now,
             refreshed: None,
             only_index,
@@ -263,7 +263,7 @@ impl<'a> Writer<'a> {
         let name = format!(
             "{}{}-{}",
             PACK_PREFIXES[kind],
-            hex::encode(random::<16>()),
+            const_hex::encode(random::<16>()),
             session.id
         );
         pack.finish(&name, &self.repository.keys)?;
@@ -283,7 +283,7 @@ impl<'a> Writer<'a> {
                 "hostname": "holdfast",
             });
             let (hash, sealed) = self.repository.keys.seal_blob(info.to_string().as_bytes())?;
-            let name = format!("s{}-{}", hex::encode(hash), session.id);
+            let name = format!("s{}-{}", const_hex::encode(hash), session.id);
             self.storage.write(&name, sealed.into(), None)?;
             *marker = Some(name);
         }
@@ -341,7 +341,7 @@ impl<'a> Writer<'a> {
             .collect();
         let index = index_blob::encode(&packs, self.repository.keys.version);
         let (hash, sealed) = self.repository.keys.seal_blob(&index)?;
-        let (hash, sealed) = (hex::encode(hash), bytes::Bytes::from(sealed));
+        let (hash, sealed) = (const_hex::encode(hash), bytes::Bytes::from(sealed));
 
         loop {
             let epoch = self.repository.epoch();

@@ -122,7 +122,8 @@ proptest! {
 
     #[test]
     fn newest_entry_wins_across_runs(entries in vec((0..60_u8, 0..20_u32, any::<bool>()), 0..700), watermark in 0..20_u32) {
-        let id = |byte| ContentId::new(0, &[byte; 16]).unwrap();
+        // Two contents share each hash, and the hashes cover every slot.
+        let id = |byte: u8| ContentId::new(byte % 2 * b'k', &[byte / 2 * 8; 16]).unwrap();
         let mut builder = IndexBuilder::new(&std::env::temp_dir());
         for &(byte, time, is_live) in &entries {
             builder.add(&IndexEntry { id: id(byte), time, is_deleted: !is_live, location: Location::default() })?;
