@@ -11,7 +11,7 @@ use crate::sh::{self, cmd};
 use crate::{cargo, cluster, paths};
 
 /// The name of each page that the plugin's tests save, and the height of its picture in CSS pixels.
-const SCREENSHOTS: [(&str, u32); 2] = [("held-deletion", 402), ("console", 667)];
+const SCREENSHOTS: [(&str, u32); 2] = [("held-deletion", 446), ("console", 660)];
 
 /// Arguments of `cargo xtask pictures`.
 #[derive(Debug, clap::Args)]
