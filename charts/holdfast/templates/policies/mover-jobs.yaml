@@ -125,8 +125,8 @@ spec:
         request.userInfo.username + ' may not change Pod ' + request.namespace + '/' + object.metadata.name
         + ': its image, owner and Holdfast labels and annotations are immutable. To stop it, delete its Job.'
     # Validation follows mutation, so this rule sees an fsGroup that a webhook or OpenShift has added. A temporary
-    # copy has the application's fsGroup already, so the kubelet skips it. The operator recognizes the words
-    # "admission added an fsGroup", and then mounts a copy read-only.
+    # copy has the application's fsGroup already, so the kubelet skips it. The operator recognizes the
+    # annotation's name in the message, and then mounts a copy read-only.
     - expression: >-
         oldObject != null || !object.spec.?securityContext.?fsGroup.hasValue()
         || !object.metadata.?annotations[?'kopiur.home-operations.com/allowed-fs-group'].hasValue()
@@ -134,10 +134,11 @@ spec:
         && string(object.spec.securityContext.fsGroup)
         == object.metadata.annotations[?'kopiur.home-operations.com/allowed-fs-group'].orValue(''))
       reason: Forbidden
-      message: admission added an fsGroup, which would change the files in the volume
+      message: admission added an fsGroup that the annotation kopiur.home-operations.com/allowed-fs-group forbids
       messageExpression: >-
         request.userInfo.username + ' may not create Pod ' + request.namespace + '/' + object.metadata.name
-        + ': admission added an fsGroup, which would change the groups and modes of the files in the volume. Exempt pods'
+        + ': admission added an fsGroup that the annotation kopiur.home-operations.com/allowed-fs-group forbids, because'
+        + ' it would change the groups and modes of the files in the volume. Exempt pods'
         + ' with the label kopiur.home-operations.com/op from the webhook or policy that adds it.'
 {{ include "holdfast.binding" (list . "holdfast-mover-pods") }}
 {{- end }}

@@ -234,7 +234,8 @@ impl MoverJob {
     pub fn has_forbidden_fs_group(&self) -> bool {
         match self.output.outcome() {
             Err(NoResult::FsGroupAdded) => true,
-            Err(NoResult::PodRejected(cause)) => cause.contains(fs_group::REJECTION),
+            // Only that rule of the admission policy `holdfast-mover-pods` names the annotation.
+            Err(NoResult::PodRejected(cause)) => cause.contains(names::ALLOWED_FS_GROUP),
             Ok(_) | Err(_) => false,
         }
     }

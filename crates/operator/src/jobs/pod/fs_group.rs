@@ -5,9 +5,6 @@ use holdfast_api::names;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 
-/// Part of the message with which the admission policy `holdfast-mover-pods` rejects such a pod.
-pub(crate) const REJECTION: &str = "admission added an fsGroup";
-
 /// The `fsGroup` that admission may add to a pod that mounts the source or target writable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AllowedFsGroup {

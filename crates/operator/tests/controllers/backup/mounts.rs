@@ -464,7 +464,7 @@ async fn live_volume_that_must_be_writable_is_not_retried_read_only() {
 
     let job = fixture.job_of("a").unwrap();
     let uid = job["metadata"]["uid"].as_str().unwrap();
-    report(&fixture, uid, "FailedCreate", "admission added an fsGroup");
+    report(&fixture, uid, "FailedCreate", names::ALLOWED_FS_GROUP);
     fixture.server.set_created(&path_of(&job), minutes_ago(1));
     advance(&fixture).await;
 
@@ -538,7 +538,10 @@ async fn copy_is_mounted_read_only_after_admission_has_added_an_fs_group() {
                     &fixture,
                     uid,
                     "FailedCreate",
-                    "denied request: admission added an fsGroup",
+                    &format!(
+                        "denied request: an fsGroup that {} forbids",
+                        names::ALLOWED_FS_GROUP
+                    ),
                 );
                 fixture.server.set_created(&format!("{JOBS}/a"), minutes_ago(1));
             } else {
@@ -759,7 +762,7 @@ async fn safety_backup_starts_again_read_only_after_admission_has_added_an_fs_gr
         assert_eq!(annotations[names::ALLOWED_FS_GROUP], "");
 
         let uid = job["metadata"]["uid"].as_str().unwrap();
-        report(&fixture, uid, "FailedCreate", "admission added an fsGroup");
+        report(&fixture, uid, "FailedCreate", names::ALLOWED_FS_GROUP);
         fixture.server.set_created(&path_of(&job), minutes_ago(1));
         advance(&fixture).await;
 

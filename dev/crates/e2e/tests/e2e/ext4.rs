@@ -259,7 +259,7 @@ async fn refused_read_only_mount_leaves_no_pod_and_its_remedy_changes_no_file() 
     pod["metadata"]["resourceVersion"] = Value::Null;
     pod["spec"]["securityContext"]["fsGroup"] = json!(2000);
     let rejection = app.scenario.lab.rejection(pod).await?.unwrap_or_default();
-    ensure!(rejection.contains("fsGroup"), "{rejection}");
+    ensure!(rejection.contains(names::ALLOWED_FS_GROUP), "{rejection}");
 
     assert_eq!(restored(&app.scenario, "one", READ_KEY).await?, KEY);
     app.end().await
