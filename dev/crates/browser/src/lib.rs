@@ -50,8 +50,12 @@ impl Chromium {
             url: format!("http://127.0.0.1:{port}/session"),
             driver,
         };
+        let flags =
+            "--headless --disable-gpu --disable-dev-shm-usage --no-proxy-server --window-size=1280,1100";
+        // Chromium's sandbox refuses to run as root.
+        let as_root = rustix::process::geteuid().is_root().then_some("--no-sandbox");
         let options = json!({
-            "args": ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-proxy-server", "--window-size=1280,1100"],
+            "args": flags.split(' ').chain(as_root).collect::<Vec<_>>(),
             "prefs": { "download.default_directory": downloads },
         });
         let wanted = json!({ "goog:chromeOptions": options, "goog:loggingPrefs": { "browser": "SEVERE" } });

@@ -57,10 +57,11 @@ fn take_screenshots(workspace: &Path, scratch: &Path) -> Result<()> {
         let page = scratch.join(format!("{name}.html"));
         // Chromium would take a picture of its error page.
         ensure!(page.exists(), "no test has saved {}", page.display());
-        // Chromium's sandbox refuses to run as root.
-        let flags = "--headless --no-sandbox --hide-scrollbars --force-device-scale-factor=1.5";
+        let flags = "--headless --hide-scrollbars --force-device-scale-factor=1.5";
         let mut chromium = cmd("chromium", flags.split(' '));
         chromium
+            // Chromium's sandbox refuses to run as root.
+            .args(rustix::process::geteuid().is_root().then_some("--no-sandbox"))
             .arg(format!("--window-size=1200,{height}"))
             .arg(format!("--screenshot=docs/{name}.png"))
             .arg(page)
