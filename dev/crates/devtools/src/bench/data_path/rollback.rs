@@ -87,7 +87,7 @@ pub(super) async fn slow_link(fixtures: &Fixtures<'_>, limits: &Limits) -> Resul
 /// Rolls back one changed file of 40 with Kopia, at 200 MiB and at ten times that.
 pub(super) async fn growth(fixtures: &Fixtures<'_>, limits: &Limits) -> Result<Report> {
     // What the kubelet does for `fsGroup` when a pod starts. It does not apply that to the local cluster's volumes.
-    const FS_GROUP: &str = "chown -R :2000 . && chmod -R g+rw .";
+    const FS_GROUP: &str = "chgrp -R $(id -g) * && chmod -R g+rw *";
     let cluster = Cluster::start(fixtures).await?;
     let application = protect(&cluster, EngineKind::Kopia, &fill_script(1, 1, 1)).await?;
 
