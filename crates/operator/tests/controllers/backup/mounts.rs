@@ -468,7 +468,12 @@ async fn live_volume_that_must_be_writable_is_not_retried_read_only() {
     fixture.server.set_created(&path_of(&job), minutes_ago(1));
     advance(&fixture).await;
 
-    fixture.assert_cause(&snapshot(&fixture), "Ready", "ApiRequestRejected", "fsGroup");
+    fixture.assert_cause(
+        &snapshot(&fixture),
+        "Ready",
+        "ApiRequestRejected",
+        names::ALLOWED_FS_GROUP,
+    );
 }
 
 #[tokio::test]
