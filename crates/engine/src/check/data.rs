@@ -153,8 +153,8 @@ pub(crate) fn find_damage<'s>(
 
     let mut walk = ChunkWalk::new(source, Scope::Verified);
     let mut check = Check::new(source, None);
-    // The gaps in a sample of small files would add up to most of the repository.
-    check.downloader.max_gap_bytes = 0;
+    // A backup's threads mix their directories in a pack. Gaps as large as a part would add up to most of the repository.
+    check.downloader.max_gap_bytes = SAMPLED_PART_BYTES / 2;
 
     let mut damage = Vec::new();
     for snapshot in snapshots {

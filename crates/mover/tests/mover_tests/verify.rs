@@ -111,6 +111,13 @@ fn small_files_of_a_sample_share_requests(bucket: Bucket) {
     let items = vec![bucket.fixture.item("first")];
     bucket.run(Operation::Backup { items });
 
+    // The walk of each backup then finds only every other chunk.
+    for number in (0..2_000).step_by(2) {
+        fs::remove_file(bucket.fixture.path(&format!("source/{number}"))).unwrap();
+    }
+    let items = vec![bucket.fixture.item("second")];
+    bucket.run(Operation::Backup { items });
+
     // Of these, up to 32 are for the sample of the newest backup.
     let requests = bucket.downloads_of(|| bucket.run(quick_check(50)));
     assert!((1..100).contains(&requests), "{requests} requests");
