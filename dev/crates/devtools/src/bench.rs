@@ -59,7 +59,7 @@ enum Name {
     /// Memory and log output that unauthenticated requests cause on each of the operator's ports.
     Requests,
     /// Every operation on volumes of several shapes, compared with the restic and kopia CLIs, and the time of the
-    /// plugin's commands. Needs 9 GiB of disk.
+    /// plugin's commands. Needs 24 GiB each of disk and memory.
     DataPath,
 }
 

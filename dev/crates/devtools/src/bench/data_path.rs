@@ -100,7 +100,7 @@ pub struct Args {
     /// For `data-path`: MiB of the large file.
     #[arg(long, default_value_t = LARGE_MEBIBYTES)]
     large: u32,
-    /// For `data-path`: directory for the small files and their repositories. Needs 6 GiB.
+    /// For `data-path`: directory for the small files and their repositories. Needs 12 GiB.
     #[arg(long, default_value = "/dev/shm")]
     scratch: PathBuf,
 }
