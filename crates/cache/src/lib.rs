@@ -194,7 +194,7 @@ impl Cache {
         matching.cloned().collect()
     }
 
-    /// The metadata of the object behind a key. `None` for a deletion queue, a namespace, a PVC and several objects.
+    /// The metadata of the Holdfast object that a work queue key names. `None` if the key names no single such object, as for a namespace.
     #[must_use]
     pub fn metadata(&self, key: &Dirty) -> Option<kube::core::ObjectMeta> {
         let state = self.read();

@@ -1,8 +1,10 @@
 //! Finds the pack that holds a content.
 //!
-//! A shared repository can have many more contents than fit in a Job's memory. The index therefore consists of sorted runs,
-//! of which all but the last are in temporary files. A lookup reads one page of each run. Hashes are spread evenly, so their
-//! first bits also tell where to look in the last run. A binary search of it would miss the processor's cache at almost every step.
+//! A shared repository can have many more contents than fit in a Job's memory. The index is therefore split into lists that
+//! are sorted by hash, called runs. The last run is in memory. The others are in temporary files, and a lookup reads one page of each.
+//!
+//! The run in memory is divided into slots by the first bits of the hash, as in a hash table. A lookup searches only one slot, because a
+//! binary search of a million records would miss the CPU cache at almost every step.
 
 use crate::id::HASH_BYTES;
 use crate::index_blob::number;
@@ -26,7 +28,7 @@ pub(crate) const MANIFEST_PREFIX: u8 = b'm';
 type Key = u128;
 const KEY_BYTES: usize = HASH_BYTES;
 
-/// An encoded [`IndexEntry`]: its key, its prefix, whether it is deleted, and six numbers.
+/// An [`IndexEntry`] as bytes: the [`Key`], the ID's prefix letter, the deletion flag, the time, and the five fields of [`Location`].
 type Record = [u8; RECORD_BYTES];
 const RECORD_BYTES: usize = NUMBERS_OFFSET + 6 * size_of::<u32>();
 const NUMBERS_OFFSET: usize = KEY_BYTES + 2;

@@ -24,7 +24,8 @@ pub fn is_renewed(lease: &Lease) -> bool {
     renewed.is_some_and(|time| clock::now().duration_since(time.0).unsigned_abs() < LEASE_DURATION)
 }
 
-/// `title` is `kind/name`. Objects with very long names may share a Lease.
+/// The name of the Lease that locks a workload or PVC, given as `kind/name`. The name is cut to Kubernetes' limit, so two
+/// objects with very long names can get the same Lease.
 pub fn lease_name(title: &str) -> String {
     let name = format!("holdfast-rollback-{}", title.replace('/', "-"));
     let name: String = name.chars().take(MAX_NAME_LENGTH).collect();

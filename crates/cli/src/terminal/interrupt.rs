@@ -18,7 +18,7 @@ use crate::terminal::output::note;
 const CLEANUP_LIMIT: Duration = Duration::from_secs(5);
 
 thread_local! {
-    /// There can be several, because the console and a recovery run commands concurrently.
+    /// The notices of the running commands. The web console and `restore --all` can run several commands at once.
     static NOTICES: RefCell<Vec<Weak<Notice>>> = const { RefCell::new(Vec::new()) };
     /// Notified by a signal.
     pub static INTERRUPTED: Arc<Notify> = Arc::default();
@@ -61,7 +61,7 @@ impl Notice {
     }
 }
 
-/// Runs a command until it ends or is interrupted. It takes no further step during the cleanup.
+/// Runs `command`. On SIGINT or SIGTERM, stops it, runs the cleanup of each [`Notice`], and returns their messages as an error.
 pub async fn during<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
     let interrupted = INTERRUPTED.with(Arc::clone);
     // The command owns its notices, so it must outlive the `select!`.

@@ -19,8 +19,8 @@ use std::path::Path;
 /// How many copies of entries and chunks are compared by their paths. A forged backup can have any number.
 const MAX_REPEATS: usize = 1_000_000;
 
-/// A verification reads all or none of the chunks that start in such a part of a pack, so that small files share a request. A
-/// pack of 20 MB has so many parts that one percent almost never misses it.
+/// A verification divides each pack into parts of this size, and samples whole parts, so that small files share a request. A pack
+/// of 20 MB has about 600 parts, so a sample of one percent almost always includes some of them.
 const SAMPLED_PART_BYTES: u64 = 32 << 10;
 
 /// The contents of files that a check downloads. Except with [`Self::OnlyListings`], it checks that all others exist.

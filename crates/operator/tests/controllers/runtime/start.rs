@@ -1,4 +1,4 @@
-//! Tests what the operator does, and in which order, after its initial lists.
+//! Tests the operator's start: which objects it reconciles first, and how often it lists StorageClasses.
 
 use crate::fake_api::Server;
 use crate::fixture::{Fixture, watching};

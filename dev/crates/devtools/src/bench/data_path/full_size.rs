@@ -13,7 +13,7 @@ use super::{Fixtures, Limits, process};
 use crate::bench::report::{Goal, Report, number};
 use crate::progress::print_line;
 
-/// A rollback waits until many new files are this old, which only a benchmark's volume is not.
+/// A rollback waits for files that are newer than this. The benchmark waits first, so that it does not measure that delay.
 const SETTLING_TIME: Duration = Duration::from_secs(60);
 const COPY: &str = "copy";
 
