@@ -123,7 +123,7 @@ fn every_printed_command_parses() {
     lines.extend(literal_commands(&init).map(str::to_owned));
     for reason in Reason::ALL {
         if let Remedy::Run(templates) = reason.remedy() {
-            let commands = templates.iter().flat_map(|template| literal_commands(template));
+            let commands = templates.iter().flat_map(|(line, _)| literal_commands(line));
             lines.extend(commands.map(|command| command.replace("{scope}", "-A")));
         }
     }

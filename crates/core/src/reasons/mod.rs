@@ -41,9 +41,10 @@ pub enum Remedy {
     NoCommand,
     /// Edit the target as the text says.
     Edit(Target, &'static str),
-    /// Run commands that delete no data. `{this}`, `{name}`, `{policy}`, `{repository}` and `{namespace}` stand for the
-    /// reporting object and the objects that it refers to. `{scope}` is `-n NAMESPACE`, or `-A` for a cluster-scoped object.
-    Run(&'static [&'static str]),
+    /// Run commands that delete no data, each with a note that may be empty. `{this}`, `{name}`, `{policy}`, `{repository}` and
+    /// `{namespace}` stand for the reporting object and the objects that it refers to. `{scope}` is `-n NAMESPACE`, or `-A` for
+    /// a cluster-scoped object.
+    Run(&'static [(&'static str, &'static str)]),
     /// The cause is uncertain, so apply `inspect`, which changes nothing, before `repair`.
     InspectFirst {
         inspect: &'static Remedy,

@@ -43,30 +43,47 @@ macro_rules! reasons {
     };
 }
 
-const DESCRIBE: Remedy = Run(&["kubectl describe {this}"]);
+const DESCRIBE: Remedy = Run(&[("kubectl describe {this}", "")]);
 const CHECK_BACKEND: Remedy = Run(&[
-    "kubectl holdfast logs {repository}",
-    "kubectl edit {repository}  # only if the message names a field",
+    ("kubectl holdfast logs {repository}", ""),
+    ("kubectl edit {repository}", "only if the message names a field"),
 ]);
 const CHECK_BACKUPS: Remedy = Run(&[
-    "kubectl holdfast logs {policy}",
-    "kubectl holdfast backup {policy}  # takes a new backup",
+    ("kubectl holdfast logs {policy}", ""),
+    ("kubectl holdfast backup {policy}", "takes a new backup"),
 ]);
-const CHECK_NAMESPACE: Remedy =
-    Run(&["kubectl describe namespace {namespace}  # shows its state, quotas and Pod Security level"]);
-const CHECK_EVENTS: Remedy =
-    Run(&["kubectl events -n {namespace} --types=Warning  # shows why a pod or volume is not ready"]);
-const CHECK_REPOSITORY: Remedy = Run(&["kubectl describe {repository}  # fix the repository first"]);
+const CHECK_NAMESPACE: Remedy = Run(&[(
+    "kubectl describe namespace {namespace}",
+    "shows its state, quotas and Pod Security level",
+)]);
+const CHECK_EVENTS: Remedy = Run(&[(
+    "kubectl events -n {namespace} --types=Warning",
+    "shows why a pod or volume is not ready",
+)]);
+const CHECK_REPOSITORY: Remedy = Run(&[("kubectl describe {repository}", "fix the repository first")]);
 const CHOOSE_BACKUP: Remedy = Run(&[
-    "kubectl holdfast snapshots -n {namespace}  # choose an existing backup",
-    "kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}",
+    (
+        "kubectl holdfast snapshots -n {namespace}",
+        "choose an existing backup",
+    ),
+    (
+        "kubectl holdfast restore snapshot/NAME --to NEW-PVC -n {namespace}",
+        "",
+    ),
 ]);
-const FIND_OTHER_CLIENTS: Remedy = Run(&[
-    "kubectl holdfast snapshots {scope} -o wide  # first look for recent backups of another cluster or client",
-]);
+const FIND_OTHER_CLIENTS: Remedy = Run(&[(
+    "kubectl holdfast snapshots {scope} -o wide",
+    "first look for recent backups of another cluster or client",
+)]);
 const FIND_SLOTS: Remedy = Run(&[
-    "kubectl holdfast status -A  # lists the backups and restores that have the slots",
-    "kubectl edit {repository}  # or raise the limit that the message names",
+    (
+        "kubectl holdfast status -A",
+        "lists the backups and restores that have the slots",
+    ),
+    (
+        "kubectl edit {repository}",
+        "or raise the limit that the message names",
+    ),
 ]);
 const SET_USER: Remedy = Edit(JobSettings, "set spec.mover.securityContext.runAsUser");
 const SEPARATE_STORAGE: Remedy = Edit(
@@ -90,7 +107,7 @@ reasons! {
         InvalidRunRequest: Warning, NoCommand, "The annotation that requests a run has an invalid value and is ignored.";
         StatusLost: Error, DESCRIBE, "The Snapshot or Restore was created again without its status, for example by Velero, so it does not run and changes no data. Delete it.";
         UndecodableObject: Error, Edit(This, "correct the field in the message"), "The operator skips the object because a field has the wrong type. Correct the field.";
-        PolicyNotReady: Error, Run(&["kubectl get kopiasp -n {namespace}  # create or fix the policy first"]),
+        PolicyNotReady: Error, Run(&[("kubectl get kopiasp -n {namespace}", "create or fix the policy first")]),
             "The SnapshotPolicy is missing, invalid or being deleted. Work continues once the policy is ready.";
         RepositoryNotFound: Error, FixRepositoryRef, "The Repository or ClusterRepository does not exist. Create it, or correct the reference. A deleted Snapshot without a repository keeps its data.";
         RepositoryNotReady: Transient, CHECK_REPOSITORY, "The repository is not ready; see its conditions. Work resumes once it is ready.";
@@ -110,10 +127,10 @@ reasons! {
         MissingCredentialsSecret: Error, CreateSecret, "The Secret with the password or bucket credentials does not exist in the namespace of the Job. Create it.";
         MissingCredentialsKey: Error, AddSecretKey, "A Secret has no valid value for the key that the message names. Add the key, or correct the reference.";
         SecretAccessDenied: Error, AllowSecret, "The operator may not read or copy a Secret. Add the Secret's name to the Helm value `rbac.secrets`.";
-        ServiceAccountUnavailable: Error, Run(&["kubectl get serviceaccounts -n {namespace}  # create the ServiceAccount in the message, and list it in the Helm value features.workloadIdentity.serviceAccountNames"]),
+        ServiceAccountUnavailable: Error, Run(&[("kubectl get serviceaccounts -n {namespace}", "create the ServiceAccount in the message, and list it in the Helm value features.workloadIdentity.serviceAccountNames")]),
             "The ServiceAccount in `auth.workloadIdentity` is missing from the namespace of the Job, or the Helm value `features.workloadIdentity.serviceAccountNames` does not list it.";
         MissingCaBundle: Error, CreateCaBundle, "The CA bundle ConfigMap is missing from the namespace of the Job, or lacks the key. Create it, or correct `tls.caBundleRef`.";
-        PvcNotFound: Error, Run(&["kubectl get pvc -n {namespace}  # create the PVC in the message, or correct the reference to it"]),
+        PvcNotFound: Error, Run(&[("kubectl get pvc -n {namespace}", "create the PVC in the message, or correct the reference to it")]),
             "The PVC of the repository or of the restore target does not exist. Create it.";
         Projected: Normal, NoCommand, "The repository credentials were copied to this namespace.";
         CredentialProjectionNotAllowed: Error, AllowProjection, "An opt-in for copying a ClusterRepository's credentials is missing, or the API server rejected the copy. The message says which setting to change.";
@@ -171,11 +188,11 @@ reasons! {
         PvcRecreated: Error, NoCommand, "The PVC was created again, and Holdfast has not restored its earlier data. Compare its files with the last good backup. The problem lasts until you restore the PVC or accept it as it is.";
         LineageUnknown: Error, NoCommand, "A re-created PVC may still have its data: it has a data source such as a VolumeSnapshot, it is bound to a PersistentVolume that no backup records, or another tool took its backups. Compare its files with the last good backup, and then roll back or accept the PVC as it is.";
         PvcMissing: Error, NoCommand, "A PVC does not exist, but it has backups. Restore it, or accept the loss. With the cause `PvcTerminating`, keep its volume instead. If no policy names the PVC, the error becomes a warning after a week.";
-        PvcTerminating: Error, Run(&["kubectl get pvc -n {namespace}  # shows the volume to retain before you stop any pod"]),
+        PvcTerminating: Error, Run(&[("kubectl get pvc -n {namespace}", "shows the volume to retain before you stop any pod")]),
             "A PVC is being deleted, but its volume still has the newest data. Keep its pods running until you have [retained the volume](../runbooks/data-lost.md#if-the-pvc-is-terminating).";
         NamespaceMissing: Error, NoCommand, "A namespace does not exist, but this cluster has backed up its PVCs. Restore them, or accept the loss. The error becomes a warning after a week.";
         RestoreIncomplete: Error, NoCommand, "A restore into the PVC failed, was deleted or is being retried, so files may be missing or partly written. Let the Restore finish, or roll the PVC back again.";
-        PvcNotProtected: Warning, Run(&["kubectl holdfast protect --all -n {namespace}"]), "No SnapshotPolicy backs up the PVC, or its backups go to [its own server](../backends.md#a-server-in-the-cluster). `kubectl holdfast doctor` and `status` report this. It is an error with an alert if the PVC has replaced a workload's protected PVC. It is also an error after 15 minutes if a protected workload gained the PVC later, and after a day if `autoProtect` selects the PVC.";
+        PvcNotProtected: Warning, Run(&[("kubectl holdfast protect --all -n {namespace}", "")]), "No SnapshotPolicy backs up the PVC, or its backups go to [its own server](../backends.md#a-server-in-the-cluster). `kubectl holdfast doctor` and `status` report this. It is an error with an alert if the PVC has replaced a workload's protected PVC. It is also an error after 15 minutes if a protected workload gained the PVC later, and after a day if `autoProtect` selects the PVC.";
         PolicyRedundant: Warning, NoCommand, "Another scheduled policy backs up a PVC of a policy that `autoProtect` created. Remove the automatic policy, which keeps its backups. To keep both policies, remove its label `auto-protected`.";
         AutoProtectFailed: Error, NoCommand, "The CronJob that [protects new PVCs](../protect.md#protect-new-pvcs-automatically) has not succeeded for 15 minutes. Its log has the cause.";
         AdoptionScanRequested: Normal, NoCommand, "The policy requested a repository scan to find backups to adopt.";
@@ -195,7 +212,7 @@ reasons! {
         BackupBlocked: Error, CHECK_BACKUPS, "The backups of a PVC cannot start. The problem's `cause` names the obstacle, such as `QuotaExceeded`.";
         BackupFailed: Error, CHECK_BACKUPS, "The last backup failed. A schedule continues, and stays `Ready`.";
         HooksMissing: Error, Edit(Policy, "add spec.hooks"), "A policy was [recovered](../disaster-recovery.md#get-the-protection-back) without its hooks. It still backs up, but its backups can be inconsistent or have an old dump. Add the hooks, or run `kubectl holdfast accept policy/NAME`.";
-        BackupsStopped: Error, Run(&["kubectl holdfast protect --all -n {namespace}"]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
+        BackupsStopped: Error, Run(&[("kubectl holdfast protect --all -n {namespace}", "")]), "A PVC that had scheduled backups has had no valid schedule or no policy for 15 minutes, or its backups have been suspended for a week. This is a warning until then, and while no workload uses the PVC.";
         BackupsEmpty: Warning, NoCommand, "No backup of the PVC has a file. Check that the application writes to the PVC: if its image declares a `VOLUME` below the mount path, the files there are on the node's disk. If the PVC is empty on purpose, run `kubectl holdfast accept pvc/NAME`, which gives it the label `kopiur.home-operations.com/empty-accepted`.";
         DatabaseChanged: Warning, NoCommand, "The PVC's newest backup may lack a sound copy of a database, a Git repository or a block device. The message names each one, with the cause and [a remedy](../database.md). If you do not need them, accept the warning.";
         BackupsOverdue: Error, CHECK_BACKUPS, "A PVC has had no good backup for two scheduled runs and 15 minutes. A backup that may be inconsistent, or is dated in the future, does not count. Check the latest Snapshot.";
@@ -209,7 +226,7 @@ reasons! {
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
         SourceUnreadable: Error, BackUpAsRoot, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](engines.md#unreadable-files).";
         SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The backup omits unreadable files, as `errorHandling` allows, or files that the application replaced meanwhile. Retention never prefers it to a complete one.";
-        WaitingForRestore: Warning, Run(&["kubectl get kopiarestore -n {namespace}  # let the Restore in the message finish, or delete it"]),
+        WaitingForRestore: Warning, Run(&[("kubectl get kopiarestore -n {namespace}", "let the Restore in the message finish, or delete it")]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";
         ConsistencyNotGuaranteed: Warning, NoCommand, "A hook was skipped because it selects no running replica that mounts the PVC, or the PVC was captured later than others that share its hooks.";
@@ -218,7 +235,7 @@ reasons! {
         SourceStaged: Normal, NoCommand, "The backup uses a temporary copy of the source PVC.";
         StagingFailed: Error, inspect_first(&CHECK_EVENTS, &ReadLiveVolume),
             "The cluster cannot snapshot or clone the source PVC. The operator retries. Fix the cause in the message, or set `copyMethod: Direct`.";
-        VolumeShared: Error, Run(&["kubectl describe configmap holdfast-repositories -n {namespace}  # choose another StorageClass, as the message says"]),
+        VolumeShared: Error, Run(&[("kubectl describe configmap holdfast-repositories -n {namespace}", "choose another StorageClass, as the message says")]),
             "A PVC that Holdfast creates could get, or has got, a directory with other data. Holdfast neither writes nor deletes that directory. A restore into an existing PVC with such a directory waits for `approve`. See [shared directories](../sources.md#shared-directories).";
         StagedClassMismatch: Error, Edit(Policy, "correct spec.staging.storageClassName"), "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct `staging.storageClassName`.";
         StagingTimedOut: Error, inspect_first(&CHECK_EVENTS, &Edit(Policy, "raise spec.staging.timeout")), "The VolumeSnapshot was not ready within `staging.timeout`.";
@@ -240,7 +257,7 @@ reasons! {
         MovedToBin: Normal, NoCommand, "The backup is in the recycle bin, as a DeletedSnapshot, until its recovery window ends.";
         Undeleted: Normal, NoCommand, "The backup was returned from the recycle bin.";
         ExpiryHeld: Error, DecideDeletions, "Emptying the recycle bin would leave at least `spec.deletionProtection.threshold` days without a backup, or delete a backup that nothing replaces. Undelete the backups, or run the approval command in the message.";
-        HistoryAtRisk: Warning, Run(&["kubectl holdfast deletions {scope}  # shows how to undelete the backups before they expire"]),
+        HistoryAtRisk: Warning, Run(&[("kubectl holdfast deletions {scope}", "shows how to undelete the backups before they expire")]),
             "A source will lose more than half of its days of history when its backups in the recycle bin expire. If retention pruned them by mistake, correct the policy, and they return.";
         DeletionsPaused: Warning, ResumeDeletions, "The Helm value `deletions.paused` is set, which pauses deletions and maintenance that reclaims space.";
         QuietWindow: Normal, NoCommand, "The operator waits briefly to group this deletion with others.";
@@ -265,18 +282,18 @@ reasons! {
         SnapshotNotFound: Error, CHOOSE_BACKUP, "No backup matches the source. The Restore waits until `spec.policy.waitTimeout` expires, and then fails.";
         IdentityMismatch: Error, DecideSkippedBackups, "The newest backup of the PVC has another identity or is from another cluster, so the restore waits instead of using older data or none. The message says how to restore that backup, and how to skip it. Neither prunes anything.";
         BackupInDoubt: Error, DecideSkippedBackups, "The newest backup may lack data that the PVC has lost, may be inconsistent, is dated in the future, or is from another run than the backups of the policy's other PVCs. The restore [waits](restores.md#if-the-newest-backup-is-in-doubt) until you choose a backup or approve.";
-        SnapshotsInBin: Error, Run(&["kubectl holdfast undelete {policy}  # gets the backups back"]),
+        SnapshotsInBin: Error, Run(&[("kubectl holdfast undelete {policy}", "gets the backups back")]),
             "The newest backup of the PVC is in the recycle bin, so a restore waits instead of using older data or none. Undelete the backup, or skip it as the message says.";
         IdentityNotAllowed: Error, CHOOSE_BACKUP, "The backup belongs to another namespace. In a ClusterRepository, the hostname identifies the owner.";
         RestoreNotAllowed: Error, DecideRestoreAccess,
             "The source is in another namespace, which does not allow restores into this one. Delete the Restore, unless the owners of that namespace want to share all its backups.";
-        RestoreNeedsRoot: Error, Run(&["kubectl describe {this}  # shows how to allow root, or to name a user"]),
+        RestoreNeedsRoot: Error, Run(&[("kubectl describe {this}", "shows how to allow root, or to name a user")]),
             "Only root can keep the owners of the files or write to the target, so nothing is written. Have an administrator run the command in the message, or name a user who gets all files.";
         TargetNotUsable: Error, NewRestore, "The target already exists, contains data, stores a repository, has the wrong volume mode, has a conflicting file or has too little room. Restore to another PVC, or set the option that the message names.";
         TargetAlreadyBound: Normal, NoCommand, "The PVC that refers to this Restore was already bound, so nothing was written to it.";
         WaitingForConsumer: Normal, NoCommand, "No unbound PVC names the Restore in `spec.dataSourceRef`, or no pod uses a `WaitForFirstConsumer` PVC yet.";
         WaitingForVolume: Transient, CHECK_EVENTS, "The volume is not provisioned or bound yet, or its PVC cannot be created.";
-        TargetInUse: Transient, Run(&["kubectl get pods -n {namespace}  # stop the workload of the pod in the message"]),
+        TargetInUse: Transient, Run(&[("kubectl get pods -n {namespace}", "stop the workload of the pod in the message")]),
             "A pod uses the PVC. A whole volume is restored only while no other pod uses it.";
         ClaimRecreated: Normal, NoCommand, "The PVC was recreated, and the Restore populates it again.";
         MetadataNotRestored: Error, NewPrivilegedRestore, "The files were restored, but some of their metadata could not be set and `ignorePermissionErrors` is false.";
@@ -298,7 +315,7 @@ reasons! {
         DeleteExtraSkipped: Warning, NoCommand, "New data was replicated, but nothing was deleted from the destination. The message gives the cause.";
     }
     "Quota" {
-        QuotaExceeded: Error, Run(&["kubectl holdfast quota -n {namespace}  # shows how to free space"]),
+        QuotaExceeded: Error, Run(&[("kubectl holdfast quota -n {namespace}", "shows how to free space")]),
             "The namespace's backup quota is used up, so Snapshots wait and BackupJobs are rejected. A Snapshot's message says what makes room.";
         QuotaUnknown: Transient, ReadOperatorLogs, "Running backups or deletions are about to change the usage, the operator is still computing it, or its watches or writes are behind. Retry, and check the operator's log if this persists.";
         LeaderChanged: Normal, NoCommand, "A new leader rejects BackupJobs for one minute, until those that the previous leader admitted are visible.";
@@ -323,6 +340,6 @@ reasons! {
         IgnoreFileNotApplied: Warning, NoCommand, "The PVC has a `.kopiaignore` that excludes nothing, usually because it is not in the volume's root. [Move its rules](../sources.md#exclude-files), or delete it.";
         SnapshotClassUnsuitable: Warning, NoCommand, "The policy's VolumeSnapshotClass makes the driver's own backups, and leaves snapshots behind. Add a class with the [parameter that the driver needs](../sources.md#common-storage).";
         NoSchedule: Warning, NoCommand, "No SnapshotSchedule runs this policy. Create one, or back up manually.";
-        CheckFailed: Error, Run(&["kubectl holdfast doctor {scope}"]), "The [notification Job](../notifications.md) cannot read the cluster, or a namespace has too many objects to check.";
+        CheckFailed: Error, Run(&[("kubectl holdfast doctor {scope}", "")]), "The [notification Job](../notifications.md) cannot read the cluster, or a namespace has too many objects to check.";
     }
 }

@@ -116,7 +116,10 @@ impl<'a> Context<'a> {
         match remedy {
             Remedy::NoCommand => vec![describe(&self.this, "")],
             Remedy::Edit(target, note) => vec![self.edit(target, note)],
-            Remedy::Run(templates) => templates.iter().map(|template| self.fill(template)).collect(),
+            Remedy::Run(commands) => commands
+                .iter()
+                .map(|(line, note)| self.fill(line, note))
+                .collect(),
             Remedy::InspectFirst { inspect, repair } => [self.steps(*inspect), self.steps(*repair)].concat(),
             Remedy::ReadOperatorLogs => vec![kubectl::operator_logs(self.operator_namespace())],
             Remedy::Upgrade => vec![self.upgrade(
@@ -160,8 +163,7 @@ impl<'a> Context<'a> {
     }
 
     /// Fills a template of [`Remedy::Run`].
-    fn fill(&self, template: &str) -> Step {
-        let (line, note) = template.split_once("  # ").unwrap_or((template, ""));
+    fn fill(&self, line: &str, note: &str) -> Step {
         // Only kubectl needs the API group.
         let name: fn(&ObjectName) -> String = if line.starts_with("kubectl holdfast") {
             ObjectName::arguments
