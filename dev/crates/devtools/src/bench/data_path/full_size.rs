@@ -66,16 +66,17 @@ struct Cost {
 }
 
 pub(super) async fn measure(fixtures: &Fixtures<'_>, volume: Volume, limits: &Limits) -> Result<Report> {
-    let cluster = Cluster::start(fixtures).await?;
     let (size, unit) = volume.size();
     let mut report = Report {
         details: format!("| Operation | Size ({unit}) | s | MiB | Requests |\n|---|--:|--:|--:|--:|\n"),
         ..Report::default()
     };
 
-    for run in 0..fixtures.harness.runs {
-        let smaller = run_all(fixtures, &cluster, &format!("small-{run}"), volume, size / 10).await?;
-        let larger = run_all(fixtures, &cluster, &format!("full-{run}"), volume, size).await?;
+    for _ in 0..fixtures.harness.runs {
+        // A cluster keeps its volumes and repositories, and those of several runs would fill the disk and the memory.
+        let cluster = Cluster::start(fixtures).await?;
+        let smaller = run_all(fixtures, &cluster, "small", volume, size / 10).await?;
+        let larger = run_all(fixtures, &cluster, "full", volume, size).await?;
 
         for (small, large) in smaller.iter().zip(&larger) {
             let name = large.operation;
