@@ -53,11 +53,17 @@ pub fn all() -> Vec<CustomResourceDefinition> {
     ]
 }
 
-fn with_syntax_rules(crd: CustomResourceDefinition) -> CustomResourceDefinition {
+/// Applies `edit` to the CRD's schema, in its JSON form.
+fn with_schema(crd: CustomResourceDefinition, edit: impl FnOnce(&mut Value)) -> CustomResourceDefinition {
     let mut value = json!(crd);
-    let schema = &mut value["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
-    syntax::add_rules(&mut schema["properties"]["spec"], "spec");
+    edit(&mut value["spec"]["versions"][0]["schema"]["openAPIV3Schema"]);
     serde_json::from_value(value).expect("a valid CRD")
+}
+
+fn with_syntax_rules(crd: CustomResourceDefinition) -> CustomResourceDefinition {
+    with_schema(crd, |schema| {
+        syntax::add_rules(&mut schema["properties"]["spec"], "spec")
+    })
 }
 
 pub(crate) fn repository() -> CustomResourceDefinition {
@@ -95,16 +101,14 @@ pub(crate) fn snapshot() -> CustomResourceDefinition {
 /// Keeps nested status fields out of `managedFields`, which the API server decodes three times for each object that it
 /// lists (`docs/design/runtime.md#start`). A merge patch still changes single nested fields.
 fn with_atomic_status_fields(crd: CustomResourceDefinition) -> CustomResourceDefinition {
-    let mut value = json!(crd);
-    let status = &mut value["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"];
-    let fields = status["properties"]
-        .as_object_mut()
-        .expect("a status")
-        .values_mut();
-    for field in fields.filter(|field| field["type"] == "object") {
-        field["x-kubernetes-map-type"] = json!("atomic");
-    }
-    serde_json::from_value(value).expect("a valid CRD")
+    with_schema(crd, |schema| {
+        let fields = schema["properties"]["status"]["properties"].as_object_mut();
+        for field in fields.expect("a status").values_mut() {
+            if field["type"] == "object" {
+                field["x-kubernetes-map-type"] = json!("atomic");
+            }
+        }
+    })
 }
 
 pub(crate) fn restore() -> CustomResourceDefinition {

@@ -1,6 +1,7 @@
 //! Tells the entries that the storage keeps in a volume's root from an application's files
 //! (`docs/sources.md#files-of-the-storage`).
 
+use crate::files::OWNER_WRITE;
 use crate::{SYSTEM_DIRECTORIES, fs_type, is_in_system_directory, is_marker};
 use rustix::fs::{NFS_SUPER_MAGIC, statfs};
 use std::ffi::OsString;
@@ -20,7 +21,6 @@ const SHARE_DIRECTORIES: [&str; 5] = [
 const SNAPSHOTS: &str = ".snapshots";
 /// JuiceFS lists all three or none (`pkg/vfs/internal.go`). Reading `.accesslog` never ends.
 const JUICEFS_FILES: [&str; 3] = [".accesslog", ".config", ".stats"];
-pub(crate) const OWNER_WRITE: u32 = 0o200;
 const OTHERS_LIST: u32 = 0o005;
 /// The owner that an NFS client shows for a user of the server that it does not know.
 const NOBODY: u32 = 65_534;

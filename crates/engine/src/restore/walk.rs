@@ -3,9 +3,9 @@
 use super::loss::{Loss, ValueOrLoss};
 use super::source::Source;
 use super::{PlanError, Skipped};
-use crate::backup::system_entries::{OWNER_WRITE, SystemEntries};
+use crate::backup::system_entries::SystemEntries;
 use crate::database_logs::find_pairs;
-use crate::files::{Entry, FileKind, MAX_PATH_BYTES, keep_newest_entries};
+use crate::files::{Entry, FileKind, MAX_PATH_BYTES, OWNER_WRITE, keep_newest_entries};
 use crate::selection::{Selection, rejected};
 use crate::{EngineError, is_in_system_directory};
 use holdfast_protocol::restore::Rejection;
