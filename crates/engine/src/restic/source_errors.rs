@@ -8,7 +8,7 @@ use rustic_core::repofile::Node;
 use rustic_core::{
     ErrorKind, LocalSource, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
 };
-use std::error::Error;
+use std::error::Error as _;
 use std::fs::File;
 use std::io::{self, Read, Seek as _};
 use std::path::{Path, PathBuf};
@@ -99,18 +99,13 @@ pub(super) struct WatchedReader {
     source_errors: Arc<SourceErrors>,
 }
 
-/// Whether the error, somewhere in its chain, is "no such file".
+/// Whether the first cause of the error is "no such file".
 fn vanished(error: &RusticError) -> bool {
-    let mut cause: Option<&(dyn Error + 'static)> = Some(error);
-    while let Some(inner) = cause {
-        if let Some(io) = inner.downcast_ref::<io::Error>() {
-            return io.kind() == io::ErrorKind::NotFound;
-        }
-        cause = inner.source();
-    }
-
-    // The walker exposes its io::Error only as text (2 is ENOENT).
-    error.display_log().contains("(os error 2)")
+    let causes = std::iter::successors(error.source(), |&cause| cause.source());
+    // The walker exposes its io::Error only as text (2 is ENOENT). Only the end is safe from the names of a tenant's files.
+    causes
+        .last()
+        .is_some_and(|cause| cause.to_string().ends_with("(os error 2)"))
 }
 
 impl ReadSource for WatchedSource {
@@ -228,6 +223,19 @@ mod tests {
         // A directory opens, and reading it fails.
         assert!(open("").open().unwrap().read(&mut [0]).is_err());
         assert!(source_errors.summary().unwrap().contains("Is a directory"));
+    }
+
+    #[test]
+    fn only_a_missing_entry_has_vanished_whatever_its_name() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("file"), "x").unwrap();
+        let has_vanished = |name: &str| {
+            let (save, excludes, filter) = Default::default();
+            let source = LocalSource::new(save, &excludes, &filter, &[dir.path().join(name)]).unwrap();
+            vanished(&source.entries().next().unwrap().err().unwrap())
+        };
+        assert!(has_vanished("missing"));
+        assert!(!has_vanished("file/below (os error 2)"));
     }
 
     #[test]
