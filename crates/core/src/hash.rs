@@ -7,7 +7,7 @@ use sha2::{Digest, Sha256};
 /// The first `bytes` bytes (at most 32) of the SHA-256 hash of `data`, as `2 * bytes` lowercase hex digits.
 #[must_use]
 pub fn hex_digest(data: impl AsRef<[u8]>, bytes: usize) -> String {
-    hex::encode(&Sha256::digest(data)[..bytes])
+    const_hex::encode(&Sha256::digest(data)[..bytes])
 }
 
 /// Like [`hex_digest`], for several parts. Each is terminated by a zero byte, so that `ab, c` differs from `a, bc`.

@@ -268,7 +268,7 @@ pub struct Change {
 /// SHA-256 as 64 lowercase hexadecimal digits.
 #[must_use]
 pub fn digest(bytes: &[u8]) -> String {
-    hex::encode(Sha256::digest(bytes))
+    const_hex::encode(Sha256::digest(bytes))
 }
 
 /// Writes one message.

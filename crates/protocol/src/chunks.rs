@@ -197,7 +197,7 @@ pub fn digest<'a>(bodies: impl IntoIterator<Item = &'a [u8]>) -> String {
     for body in bodies {
         hasher.update(body);
     }
-    hex::encode(hasher.finalize())
+    const_hex::encode(hasher.finalize())
 }
 
 /// Why a scan's listing was discarded.

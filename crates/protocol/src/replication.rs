@@ -89,5 +89,5 @@ pub fn snapshot_key(source: &SourceId, start: Timestamp) -> String {
 /// The first 12 hex digits of the SHA-256 of `text`.
 #[must_use]
 pub fn digest(text: &str) -> String {
-    hex::encode(&Sha256::digest(text)[..6])
+    const_hex::encode(&Sha256::digest(text)[..6])
 }

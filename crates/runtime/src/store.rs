@@ -181,7 +181,7 @@ fn selector<T: Record>() -> String {
 
 /// 128 bits, because a tenant who chooses a key must not be able to hit another tenant's record.
 fn hash(text: &str) -> String {
-    hex::encode(&Sha256::digest(text)[..16])
+    const_hex::encode(&Sha256::digest(text)[..16])
 }
 
 fn encode<T: Record>(namespace: &str, key: &Key, value: &T, now: Timestamp) -> Result<ConfigMap, Error> {

@@ -69,7 +69,7 @@ impl Signer {
 
         // An earlier signature has already hashed the body, or has left it unsigned. Both CLIs always sign an empty one.
         let earlier = request.headers().get("x-amz-content-sha256");
-        let sha256 = earlier.and_then(|digits| hex::decode(digits).ok());
+        let sha256 = earlier.and_then(|digits| const_hex::decode(digits).ok());
         let signs_body = earlier.is_none() || sha256.is_some() || request.body().content_length() == 0;
 
         let credential = self.credentials.get_credential().await?;

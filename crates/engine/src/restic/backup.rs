@@ -151,15 +151,8 @@ impl Connection {
         let parent = if reads_every_file { None } else { parent };
 
         // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
-        let parents = ParentOptions::default()
-            .force(parent.is_none())
-            .ignore_ctime(prepared.stale.is_postponed)
-            .parents(
-                parent
-                    .iter()
-                    .map(|parent| parent.id.to_string())
-                    .collect::<Vec<_>>(),
-            );
+        let parents = parent_options(parent.map(|parent| parent.id.to_string()))
+            .ignore_ctime(prepared.stale.is_postponed);
         Ok(Scan { prepared, parents })
     }
 
@@ -182,7 +175,7 @@ impl Connection {
                 writer,
                 request,
                 &scan.prepared,
-                &ParentOptions::default().force(true),
+                &parent_options(None),
                 index,
                 progress,
             )?;
@@ -203,6 +196,15 @@ impl Connection {
         }
         Ok(info)
     }
+}
+
+/// Makes rustic take unchanged files from the snapshot with the ID `parent`, or else read every file.
+fn parent_options(parent: Option<String>) -> ParentOptions {
+    // A driver that copies files gives each clone new inodes, and so do some network file systems at each mount.
+    ParentOptions::default()
+        .ignore_inode(true)
+        .force(parent.is_none())
+        .parents(parent.into_iter().collect::<Vec<_>>())
 }
 
 /// Returns the unsaved snapshot, and whether it differs from that of the walk. `None` if the index lacks some of its data.
@@ -282,7 +284,7 @@ fn amend(
         root.map_err(|e| failed(CONTEXT, &e))?.subtree,
         patch,
     );
-    let parents = ParentOptions::default().parents(vec![hex(earlier.id).to_string()]);
+    let parents = parent_options(Some(hex(earlier.id).to_string()));
     let amended = archive(writer, request, &index.repository, &source, &parents)?;
 
     // The numbers of new and unchanged files are those of the walk. The added blobs decide whether the index is loaded again.

@@ -88,11 +88,12 @@ impl Connection {
         let current = writer.list(FileType::Index)?;
         for file in self.opened.stream_files::<IndexFile>()? {
             let (id, mut index) = file?;
-            let count = index.packs.len() + index.packs_to_delete.len();
+            let count = index.len();
             // rustic's repair of the index keeps only one entry of a pack, which must not be the mark.
             index.packs_to_delete.retain(|pack| !keep(pack));
+            index.packs_to_recover.retain(|pack| !keep(pack));
             index.packs.retain(|pack| !keep(pack));
-            if current.contains(&id) && index.packs.len() + index.packs_to_delete.len() < count {
+            if current.contains(&id) && index.len() < count {
                 save(&index)?;
                 writer.remove(FileType::Index, &id, false)?;
             }

@@ -15,8 +15,10 @@ const DATA_DIRECTORIES: [&str; 3] = ["data", "index", "snapshots"];
 
 pub(super) const LOCKS: &str = "locks";
 
-/// Entries that an interrupted creation leaves.
-const LEFTOVERS: [&str; 3] = ["keys", LOCKS, "config-tmp-"];
+/// Whether an interrupted creation can leave this entry. The name of the unfinished config has a random end.
+fn is_leftover(name: &str) -> bool {
+    ["keys", LOCKS].contains(&name) || name.starts_with("config-tmp-")
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Contents {
@@ -63,7 +65,7 @@ pub(super) fn classify_names<E>(
     for name in names {
         if DATA_DIRECTORIES.contains(&name.as_str()) {
             has_data |= contains_files(&name)?;
-        } else if !LEFTOVERS.contains(&name.as_str()) && !is_system_name(&name) {
+        } else if !is_leftover(&name) && !is_system_name(&name) {
             foreign = Some(name);
         }
     }

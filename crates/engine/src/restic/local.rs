@@ -1,6 +1,6 @@
 //! A rustic storage backend for a local directory that never hides read errors.
 //!
-//! rustic's own backend skips unreadable entries, so an unmounted volume would look like an empty repository.
+//! rustic's own backend lists a missing directory as empty, so an unmounted volume would look like an empty repository.
 //! This wrapper fails instead. It also syncs directories after writes.
 
 use super::convert::listed_size;

@@ -104,7 +104,7 @@ impl Connection {
 
         let max_repack = repack_limit(effort, before.values().sum());
         let max_repack: LimitOption = max_repack.to_string().parse()?;
-        let options = PruneOptions::default().keep_delete(safety).max_repack(max_repack);
+        let options = PruneOptions::default().keep_marked(safety).max_repack(max_repack);
         if !self.checked_prune(writer, &writable, &options)? {
             return Ok(None);
         }
@@ -249,6 +249,40 @@ mod tests {
     }
 
     #[test]
+    fn marked_pack_that_a_backup_needs_again_returns_to_the_index_at_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("repository");
+        let source = dir.path().join("source");
+        fs::create_dir(&source).unwrap();
+        fs::write(source.join("file"), "needed").unwrap();
+        let password = Password::new("p");
+        Restic.initialize(&root.as_path().into(), &password).unwrap();
+        let mut connection = connection_for_tests(&root, &password);
+
+        // A client without a lock saves its snapshot after the prune.
+        let snapshot = root
+            .join("snapshots")
+            .join(take(&mut connection, &source, "one").as_str());
+        let held_back = dir.path().join("snapshot");
+        fs::rename(&snapshot, &held_back).unwrap();
+        assert!(
+            connection
+                .prune(Effort::Quick, safety_period())
+                .unwrap()
+                .marked_bytes
+                > 0
+        );
+        fs::rename(&held_back, &snapshot).unwrap();
+
+        connection.prune(Effort::Quick, safety_period()).unwrap();
+        assert_intact(&connection);
+        for file in connection.opened.stream_files::<IndexFile>().unwrap() {
+            let (_, index) = file.unwrap();
+            assert_eq!(index.packs.len(), index.len(), "a needed pack is still marked");
+        }
+    }
+
+    #[test]
     fn full_run_repacks_a_tenth_or_one_gibibyte() {
         let limits = [1 << 20, 500 << 30].map(|stored| repack_limit(Effort::Full, stored));
         assert_eq!(limits, [1 << 30, 50 << 30]);
@@ -272,7 +306,7 @@ mod tests {
         let deleted = take(&mut connection, &unused, "three");
         connection.delete(&[deleted]).unwrap();
 
-        // In either order of the index files, rustic alone drops one of the two blobs.
+        // In either order of the packs, rustic alone drops one of the two blobs.
         let options = PruneOptions::default().max_repack(LimitOption::Unlimited);
         let plan = connection.opened.prune_plan(&options).unwrap();
         connection.opened.prune(&options, plan).unwrap();

@@ -65,7 +65,7 @@ fn recovers_from_interrupted_creation() {
     let root = fixture.repository();
     Restic.create(&root, &password()).unwrap();
     // Simulates a crash before the config is renamed into place.
-    fs::rename(root.join("config"), root.join("config-tmp-")).unwrap();
+    fs::rename(root.join("config"), root.join("config-tmp-5f0c9e1ab37d4286")).unwrap();
     assert_eq!(
         Restic.connect(&root, &password()).err().unwrap().class(),
         ErrorClass::NotInitialized

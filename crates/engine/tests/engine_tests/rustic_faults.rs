@@ -148,7 +148,7 @@ fn backup_stores_a_directory_that_its_parent_lacks() {
     shared.check();
 }
 
-/// Which of the two blobs rustic drops depends on the order of the index files, whose names are random.
+/// Which of the two blobs rustic drops depends on the order of the packs, whose names are random.
 fn maintain_colliding_pvcs(trials: usize) {
     let with_other_data = [("a", EMPTY_TREE.as_bytes()), ("b", b"text")];
     for trial in 0..trials {

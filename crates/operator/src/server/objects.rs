@@ -265,5 +265,5 @@ fn random_password() -> Result<ByteString, Error> {
     random
         .fill(&mut bytes)
         .map_err(|_| Error::Build("cannot generate a random password".into()))?;
-    Ok(ByteString(hex::encode(bytes).into_bytes()))
+    Ok(ByteString(const_hex::encode(bytes).into_bytes()))
 }

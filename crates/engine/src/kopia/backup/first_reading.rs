@@ -174,7 +174,7 @@ impl Connection {
                 read(&mut proof, &ProgressCounter::default())?;
             }
 
-            let encoded = postcard::to_allocvec(&proof.notes).expect("an ID has a text");
+            let encoded = postcard::to_vec(&proof.notes).expect("an ID has a text");
             let id = objects.write(DATA, &encoded)?;
             store.commit(&[])?;
             Ok(Some(id.to_string()))

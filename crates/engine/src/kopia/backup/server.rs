@@ -64,7 +64,7 @@ impl Server {
         let host = &source.hostname;
         let of_metadata = metadata::source_of(source);
         let users = [source.username.as_str(), &of_metadata.username];
-        let password = hex::encode(rand::random::<[u8; 32]>());
+        let password = const_hex::encode(rand::random::<[u8; 32]>());
         let mut call = Call::new(CONTEXT, Access::Uploading, ["--no-ui", "--log-level=warning"]);
         for (user, [name, secret]) in users.into_iter().zip(LOGINS) {
             call.environment

@@ -55,7 +55,7 @@ impl Stored {
                     .iter()
                     .filter(|(_, outcome)| !matches!(outcome, Outcome::Directory(_)))
                     .collect();
-                let files = postcard::to_allocvec(&files).expect("only a directory cannot be encoded");
+                let files = postcard::to_vec(&files).expect("only a directory cannot be encoded");
                 (
                     files.into_boxed_slice(),
                     own.1.is_needed(OsStr::new("")) || outcomes.iter().any(is_needed),

@@ -120,7 +120,7 @@ impl<'a> Volume<'a> {
         let Ok(listed) = self.list(handle, directory, Some((risk, all))) else {
             return;
         };
-        if let Ok(entries) = postcard::to_allocvec(&listed) {
+        if let Ok(entries) = postcard::to_vec(&listed) {
             self.listings
                 .lock()
                 .insert(directory.path.clone(), Listing { version, entries });

@@ -161,7 +161,7 @@ pub(super) fn store(
     let failed = |why: &dyn std::fmt::Display| {
         EngineError::new(ErrorClass::Failed, CONTEXT, why, "Use a Restic repository")
     };
-    let encoded = postcard::to_allocvec(records)
+    let encoded = postcard::to_vec(records)
         .ok()
         .filter(|all| all.len() as u64 <= MAX_BYTES);
     let encoded = encoded.ok_or_else(|| failed(&"they exceed 2 GiB"))?;

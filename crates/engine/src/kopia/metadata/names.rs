@@ -24,7 +24,7 @@ pub(super) fn lossy(name: &OsStr) -> String {
 pub(super) fn substitute(name: &OsStr) -> String {
     let mut start = lossy(name);
     start.truncate(start.floor_char_boundary(200));
-    let hash = hex::encode(Sha256::digest(name.as_encoded_bytes()));
+    let hash = const_hex::encode(Sha256::digest(name.as_encoded_bytes()));
     format!("{start}{MARK}{}", &hash[..HASH_DIGITS])
 }
 

@@ -144,7 +144,7 @@ impl Records {
 
     pub(in crate::kopia) fn insert(&mut self, directory: &Path, records: &Directory) {
         if !records.is_empty()
-            && let Ok(encoded) = postcard::to_allocvec(records)
+            && let Ok(encoded) = postcard::to_vec(records)
         {
             self.0.insert(directory.into(), encoded);
         }

@@ -54,7 +54,7 @@ impl<K: Ord + Copy + Serialize + DeserializeOwned, V: Serialize + DeserializeOwn
     pub(super) fn push(&mut self, key: K, value: &V) -> io::Result<()> {
         let start = self.encoded.len();
         self.encoded
-            .extend(postcard::to_allocvec(&(key, value)).map_err(io::Error::other)?);
+            .extend(postcard::to_vec(&(key, value)).map_err(io::Error::other)?);
         self.keys.push((key, start..self.encoded.len()));
 
         if self.is_full()

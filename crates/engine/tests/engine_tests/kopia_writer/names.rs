@@ -48,7 +48,7 @@ fn assert_round_trip(setup: &Setup) -> Tree {
 
 fn no_name_fails_a_backup(route: Route) {
     let setup = Setup::in_directory(route, "");
-    let hash = hex::encode(Sha256::digest(b"\xfe"));
+    let hash = const_hex::encode(Sha256::digest(b"\xfe"));
     let substitute = format!("\u{fffd}~holdfast-{}", &hash[..32]);
     let longest_placeholder = format!("{}.kopia-entry", "x".repeat(243));
     let directories: [(&str, &[&[u8]]); 8] = [

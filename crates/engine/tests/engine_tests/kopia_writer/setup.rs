@@ -362,7 +362,7 @@ pub fn describe(root: &Path) -> Tree {
             } else if kind.is_symlink() {
                 Found::Symlink(path.read_link().unwrap())
             } else if kind.is_file() {
-                Found::File(hex::encode(&Sha256::digest(fs::read(&path).unwrap())[..8]))
+                Found::File(const_hex::encode(&Sha256::digest(fs::read(&path).unwrap())[..8]))
             } else {
                 Found::Special
             };

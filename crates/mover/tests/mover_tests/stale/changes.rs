@@ -12,6 +12,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 on_both_engines! {
@@ -24,6 +25,7 @@ on_both_engines! {
     small_volume_with_new_ctimes_is_compared, "slow, needs kopia";
     new_entries_cause_no_comparison, "slow, needs kopia";
     large_volume_with_new_ctimes_is_read_only_around_a_rollback: "slow", "slow, needs kopia";
+    large_volume_with_new_inodes_is_not_read: "slow", "slow, needs kopia";
     edit_of_the_only_large_file_is_not_postponed: "slow", "slow, needs kopia";
     volume_whose_files_are_being_replaced_is_backed_up, "slow, needs kopia";
     live_btrfs_backup_has_every_replaced_file: "slow, needs btrfs", "slow, needs kopia, btrfs";
@@ -254,6 +256,20 @@ fn large_volume_with_new_ctimes_is_read_only_around_a_rollback(fixture: &Fixture
         assert_eq!(run.taken()[0].files_unchanged, unchanged, "{uid}: {}", run.stderr);
         assert!(!run.stderr.contains("comparing"), "{uid}: {}", run.stderr);
     }
+}
+
+/// A driver that copies files gives each clone new inodes and ctimes.
+fn large_volume_with_new_inodes_is_not_read(fixture: &Fixture) {
+    enlarge(fixture);
+    back_up(fixture, "first");
+
+    let (source, original) = (fixture.path("source"), fixture.path("original"));
+    fs::rename(&source, &original).unwrap();
+    let copied = Command::new("cp").arg("-a").args([original, source]).status();
+    assert!(copied.unwrap().success());
+
+    let run = back_up(fixture, "copy");
+    assert_eq!(run.taken()[0].files_unchanged, 103, "{}", run.stderr);
 }
 
 #[test]

@@ -230,7 +230,7 @@ pub fn entry_key(id: &SnapshotId) -> String {
     if id.len() <= MAX_ID_LENGTH {
         id.to_string()
     } else {
-        hex::encode(Sha256::digest(id.as_str()))
+        const_hex::encode(Sha256::digest(id.as_str()))
     }
 }
 
@@ -243,7 +243,7 @@ pub fn fingerprint(source: &SourceId, start: Timestamp) -> String {
         path,
     } = source;
     let text = format!("{username}\0{hostname}\0{path}\0{}", start.as_second());
-    hex::encode(&Sha256::digest(text)[..FINGERPRINT_BYTES])
+    const_hex::encode(&Sha256::digest(text)[..FINGERPRINT_BYTES])
 }
 
 /// The [`fingerprint`] of an object's snapshot.
