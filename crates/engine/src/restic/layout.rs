@@ -15,7 +15,8 @@ const DATA_DIRECTORIES: [&str; 3] = ["data", "index", "snapshots"];
 
 pub(super) const LOCKS: &str = "locks";
 
-/// Whether an interrupted creation can leave this entry. The name of the unfinished config has a random end.
+/// Whether this file or directory can remain after the creation of a repository was interrupted. rustic writes `config` to a
+/// temporary file with a random suffix, and then renames it.
 fn is_leftover(name: &str) -> bool {
     ["keys", LOCKS].contains(&name) || name.starts_with("config-tmp-")
 }

@@ -99,10 +99,10 @@ pub(super) struct WatchedReader {
     source_errors: Arc<SourceErrors>,
 }
 
-/// Whether the first cause of the error is "no such file".
+/// Whether the root cause of the error is ENOENT, which means that the entry was deleted during the backup.
 fn vanished(error: &RusticError) -> bool {
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    // The walker exposes its io::Error only as text (2 is ENOENT). Only the end is safe from the names of a tenant's files.
+    // The walker exposes its io::Error only as text. That text includes the path, which a tenant chooses, so match only its end.
     causes
         .last()
         .is_some_and(|cause| cause.to_string().ends_with("(os error 2)"))

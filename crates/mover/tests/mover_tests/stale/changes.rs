@@ -258,7 +258,7 @@ fn large_volume_with_new_ctimes_is_read_only_around_a_rollback(fixture: &Fixture
     }
 }
 
-/// A driver that copies files gives each clone new inodes and ctimes.
+/// Some CSI drivers clone a volume by copying its files, so each file of the clone has a new inode number and ctime.
 fn large_volume_with_new_inodes_is_not_read(fixture: &Fixture) {
     enlarge(fixture);
     back_up(fixture, "first");
