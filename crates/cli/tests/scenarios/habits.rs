@@ -78,6 +78,20 @@ async fn no_headers_prints_one_line_for_each_row() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn find_names_the_pvc_of_a_policy_that_has_only_one() {
+    let env = super::quota::protected(&[("v1", 1 << 20)]).await;
+    browsing::simulate_sessions(&env);
+
+    let kept = format!("snapshot/{}", env.names("snapshots")[0]);
+    for source in ["wiki", "pvc/data", &kept] {
+        let output = env.ok(&format!("find {source} v1")).await;
+        let rows = output.stdout.lines();
+        let column: Vec<_> = rows.filter_map(|row| row.split_whitespace().nth(1)).collect();
+        assert_eq!(column, ["PVC", "data"], "{output}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn names_are_those_of_kubectl_and_other_commands_take_them() {
     let env = TestEnv::protected().await;
     let name = "snapshot.kopiur.home-operations.com/mine";

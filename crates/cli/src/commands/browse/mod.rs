@@ -438,8 +438,13 @@ fn other_destination(destination: &Path, backups: &[String]) -> PathBuf {
     destination.with_file_name(name)
 }
 
-/// Searches the backups of one PVC.
-async fn search(connection: &Connection, args: &Common, path: &str, partial: bool) -> Result<Versions> {
+/// Searches the backups of one PVC. Also returns its name, if that is known.
+async fn search(
+    connection: &Connection,
+    args: &Common,
+    path: &str,
+    partial: bool,
+) -> Result<(Option<String>, Versions)> {
     let command = |backups: &[String]| Command::new("find").args(backups).arg(typable(path));
     let mut newest = args.clone();
     newest.backup.at = None;
@@ -452,7 +457,7 @@ async fn search(connection: &Connection, args: &Common, path: &str, partial: boo
         versions.found.retain(|(backup, _)| backup.started <= at);
         versions.unreadable.retain(|(backup, _)| backup.started <= at);
     }
-    Ok(versions)
+    Ok((source.pvc.clone(), versions))
 }
 
 /// Searches the backups that the session of `source` serves, and those under the other identities of its PVC's history.
@@ -560,7 +565,7 @@ async fn search_pvcs(
         let mut common = args.common.clone();
         common.backup.pvc = pvc.clone().or(common.backup.pvc);
         let search = Box::pin(search(connection, &common, &args.path, partial));
-        let versions = match (search.await, &pvc) {
+        let (pvc, versions) = match (search.await, &pvc) {
             (Err(error), Some(pvc)) if !is_forbidden(&error) => {
                 problems.push(format!("PVC {pvc} could not be searched: {error:#}"));
                 continue;

@@ -135,7 +135,7 @@ pub fn files(files: &[File], format: Format) -> Result<String> {
 
 /// A file in a backup.
 pub struct Version {
-    /// Set if several PVCs were searched.
+    /// The PVC that was backed up, if known.
     pub pvc: Option<String>,
     pub backup: Backup,
     pub file: File,
@@ -166,7 +166,7 @@ pub fn versions(found: &[Version], names: &Names, format: Format) -> Result<Stri
         .any(|[a, b]| a.has_same_path(b) && permissions(&a.file) != permissions(&b.file));
     let columns = [
         Column::new("BACKUP"),
-        Column::new("PVC").shown_if(found.iter().any(|version| version.pvc.is_some())),
+        Column::new("PVC"),
         Column::new("STARTED"),
         Column::new("BACKUPS").shown_if(!wide),
         Column::new("TYPE").shown_if(wide),

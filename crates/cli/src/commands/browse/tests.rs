@@ -240,20 +240,20 @@ async fn lost_connection_leaves_no_partial_file() {
 fn versions_and_missing_paths_name_the_newest_backup() {
     let names = Names::from([("id-2".into(), "deletedsnapshot/b".to_owned())]);
     let found = [(1, "old"), (2, "old"), (3, "newer")].map(|(n, text)| render::Version {
-        pvc: None,
+        pvc: Some("data".to_owned()),
         backup: backup(n),
         file: file("f", Kind::File, text),
     });
     let text = render::versions(&found, &names, Output::Table.into()).unwrap();
     let rows: Vec<_> = text
         .lines()
-        .map(|line| line.split_whitespace().take(3).collect::<Vec<_>>().join(" "))
+        .map(|line| line.split_whitespace().take(4).collect::<Vec<_>>().join(" "))
         .collect();
     assert_eq!(
         rows[1..],
         [
-            "deletedsnapshot/b 1970-01-01T00:00:02Z 2",
-            "- 1970-01-01T00:00:03Z 1"
+            "deletedsnapshot/b data 1970-01-01T00:00:02Z 2",
+            "- data 1970-01-01T00:00:03Z 1"
         ]
     );
     for (second, expected) in [
