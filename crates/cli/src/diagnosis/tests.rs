@@ -450,6 +450,26 @@ async fn pvc_is_blocked_by_quota() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn backup_that_lacks_a_replaced_file_gets_no_advice_about_the_user() {
+    let env = TestEnv::protected().await;
+    // Only format 2 has such backups.
+    freeze(&env).await;
+    let path = format!("snapshots/{}", env.names("snapshots")[0]);
+    let mut conditions = env.get(&path)["status"]["conditions"].take();
+    conditions.as_array_mut().unwrap().push(json!({
+        "type": "SecurityContextCompatible", "status": "False", "lastTransitionTime": env.now(),
+        "reason": "SnapshotIncompleteUnreadableEntries", "message": "The application replaced 1 file.",
+    }));
+    env.put(&path, json!({ "status": { "conditions": conditions } }));
+
+    let output = env.run("doctor").await;
+    output
+        .assert_has("The application replaced 1 file.")
+        .assert_has("takes a new backup");
+    assert!(!output.to_string().contains("runAsUser"), "{output}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn failed_restore_test_is_explained() {
     let env = TestEnv::protected().await;
     env.set_fault(

@@ -85,7 +85,6 @@ const FIND_SLOTS: Remedy = Run(&[
         "or raise the limit that the message names",
     ),
 ]);
-const SET_USER: Remedy = Edit(JobSettings, "set spec.mover.securityContext.runAsUser");
 const SEPARATE_STORAGE: Remedy = Edit(
     This,
     "if unintended, give each repository its own location in spec.backend",
@@ -135,7 +134,7 @@ reasons! {
         Projected: Normal, NoCommand, "The repository credentials were copied to this namespace.";
         CredentialProjectionNotAllowed: Error, AllowProjection, "An opt-in for copying a ClusterRepository's credentials is missing, or the API server rejected the copy. The message says which setting to change.";
         PrivilegedMoverNotPermitted: Error, DecidePrivileges, "`spec.mover` requests a privileged pod, but the namespace has not opted in. Remove the request, or annotate the namespace as the message says.";
-        SecurityContextNotInherited: Error, SET_USER, "`inheritSecurityContextFrom` finds no user. Start the workload, or set `spec.mover.securityContext.runAsUser`.";
+        SecurityContextNotInherited: Error, Edit(JobSettings, "set spec.mover.securityContext.runAsUser"), "`inheritSecurityContextFrom` finds no user. Start the workload, or set `spec.mover.securityContext.runAsUser`.";
         JobNamespaceUnavailable: Error, CHECK_NAMESPACE, "The namespace of the Job is terminating or missing. A deleted Snapshot keeps its data in this case.";
         RepositoryBusy: Normal, NoCommand, "The operation waits for a backup, deletion, pin, scan or maintenance run in the same repository.";
         ConcurrencyLimitReached: Normal, FIND_SLOTS, "A limit on simultaneous Jobs is reached, which the message names. The Job starts when another one finishes.";
@@ -225,7 +224,7 @@ reasons! {
         RecreatedAfterPrune: Error, NewBackup, "Retention pruned a Snapshot with this name and it was recreated, so the backup does not run. [Remove it from the applied manifests](../retention.md#snapshots-managed-by-gitops).";
         SourcePvcMissing: Error, Edit(Policy, "correct spec.sources, unless you create the PVC"), "The PVC to back up does not exist, or `pvcSelector` matches no PVC. Create or label the PVC.";
         SourceUnreadable: Error, BackUpAsRoot, "The backup pod's user cannot read a file. See [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](engines.md#unreadable-files).";
-        SnapshotIncompleteUnreadableEntries: Warning, SET_USER, "The backup omits unreadable files, as `errorHandling` allows, or files that the application replaced meanwhile. Retention never prefers it to a complete one.";
+        SnapshotIncompleteUnreadableEntries: Warning, CHECK_BACKUPS, "The backup omits unreadable files, as `errorHandling` allows, or files that the application replaced meanwhile. Retention never prefers it to a complete one.";
         WaitingForRestore: Warning, Run(&[("kubectl get kopiarestore -n {namespace}", "let the Restore in the message finish, or delete it")]),
             "An unfinished Restore targets the PVC, so the volume may be empty or half-restored.";
         RunningHooks: Normal, NoCommand, "The `beforeSnapshot` hooks are running.";

@@ -650,7 +650,8 @@ fn skipped_files(taken: &TakenSnapshot) -> Option<String> {
     (taken.files_failed > 0).then(|| {
         format!(
             "The backup completed without {} files or directories that were unreadable, as spec.errorHandling \
-             in the SnapshotPolicy allows. With copyMethod: Direct, the Job's log lists them.",
+             in the SnapshotPolicy allows. With copyMethod: Direct, the Job's log lists them. To include them, \
+             set spec.mover.securityContext.runAsUser in the SnapshotPolicy to a user who can read them.",
             taken.files_failed
         )
     })

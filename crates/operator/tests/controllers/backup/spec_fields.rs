@@ -353,6 +353,7 @@ async fn partial_snapshot_sets_condition_and_event() {
         ("False", "SnapshotIncompleteUnreadableEntries")
     );
     assert!(message.contains("without 2 files"), "{message}");
+    assert!(message.contains("runAsUser"), "{message}");
     assert_eq!(
         fixture
             .events_with_reason("SnapshotIncompleteUnreadableEntries")
