@@ -69,12 +69,12 @@ impl LimitedTenant {
         Ok(artifact)
     }
 
-    /// Schedules a backup that does not fit. Returns the message of the schedule's Ready condition.
-    pub async fn exceed(&self) -> Result<String> {
+    /// Schedules a backup that does not fit, and waits until the schedule's Ready condition names the limit.
+    pub async fn exceed(&self) -> Result<()> {
         let Scenario { lab, namespace } = &self.scenario;
         lab.create(objects::schedule(namespace, SCHEDULE, POLICY, true, None))
             .await?;
-        let message = until("the schedule to report QuotaExceeded", TIMEOUT, || async {
+        until("the schedule to report QuotaExceeded", TIMEOUT, || async {
             let status = lab
                 .api::<SnapshotSchedule>(namespace)
                 .get(SCHEDULE)
@@ -82,7 +82,12 @@ impl LimitedTenant {
                 .status
                 .unwrap_or_default();
             Ok(match conditions::get(&status.conditions, conditions::READY) {
-                Some(ready) if ready.reason == "QuotaExceeded" => Poll::Ready(ready.message.clone()),
+                // The reason is from the policy's status and the limit from the Snapshot's, so they can arrive apart.
+                Some(ready)
+                    if ready.reason == "QuotaExceeded" && ready.message.contains("allows 2 backups") =>
+                {
+                    Poll::Ready(())
+                }
                 other => Poll::Pending(format!("{other:?}")),
             })
         })
@@ -92,7 +97,7 @@ impl LimitedTenant {
             stored == 2,
             "2 snapshots are charged, but the repository has {stored}"
         );
-        Ok(message)
+        Ok(())
     }
 
     /// After the orphaned data was written off, waits until the scheduled backup has succeeded and is charged.

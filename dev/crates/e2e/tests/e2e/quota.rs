@@ -17,8 +17,7 @@ async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
     let limited = LimitedTenant::fill(&lab, "limited").await?;
     limited.rotate().await?;
     let artifact = limited.orphan().await?;
-    let message = limited.exceed().await?;
-    ensure!(message.contains("allows 2 backups"), "{message}");
+    limited.exceed().await?;
     let write_off = format!("kubectl-holdfast quota write-off {artifact} --yes");
     shell(&lab, &write_off, crate::cli::plugin()?.parent()).await?;
     limited.resume().await?;
