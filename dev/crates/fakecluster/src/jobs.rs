@@ -52,9 +52,12 @@ impl Jobs {
         for key in expired.map(keys::of).collect::<Vec<_>>() {
             objects.delete_key(&key);
         }
-        let unfinished = objects
-            .of("jobs")
-            .filter(|job| job["status"]["conditions"].is_null());
+        let unfinished = objects.of("jobs").filter(|job| {
+            matches!(
+                job["status"]["conditions"][0]["type"].as_str(),
+                None | Some("Suspended")
+            )
+        });
         let unfinished: Vec<_> = unfinished.cloned().collect();
         let next_end = unfinished
             .iter()
@@ -68,9 +71,10 @@ impl Jobs {
         let pod_key = beside(job, "pods", &pod_name);
         if job["spec"]["suspend"] == true {
             objects.remove(&keys::resolve(&pod_key).0);
+            let conditions = json!([{ "type": "Suspended", "status": "True" }]);
             objects.merge(
                 &keys::of(job),
-                &json!({ "status": { "active": null, "ready": 0 } }),
+                &json!({ "status": { "active": null, "ready": 0, "conditions": conditions } }),
             );
             return None;
         }
@@ -98,7 +102,10 @@ impl Jobs {
         }
 
         let is_running = run_pod(objects, job, &pod_name);
-        let status = json!({ "active": 1, "ready": u8::from(is_running), "startTime": job["metadata"]["creationTimestamp"] });
+        let status = json!({
+            "active": 1, "ready": u8::from(is_running), "conditions": null,
+            "startTime": job["metadata"]["creationTimestamp"],
+        });
         objects.merge(&keys::of(job), &json!({ "status": status }));
         if !is_running {
             return None;
