@@ -60,8 +60,10 @@ pub(super) fn check(
     let stale =
         previous.and_then(|previous| sample.stale_file(previous.tags.get(TAG_SAMPLE).map(String::as_str)));
     let log = |path: &&Path| {
+        let path = path.strip_prefix(&request.read_from).unwrap_or(path);
         eprintln!(
-            "reading the files of whole pages, because the modification time of {path:?} does not show whether it changed"
+            "reading every file that may be a database or a disk image, because the modification time of {path:?} \
+             does not show whether it changed"
         );
     };
     stale.inspect(log).is_some()

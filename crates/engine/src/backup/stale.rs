@@ -9,6 +9,7 @@ use crate::backup::databases::{is_lock_file, may_be_watched};
 use crate::backup::stored;
 use crate::files::{Entry, FileKind};
 use crate::{BackupRequest, EngineError, Repository, SnapshotInfo};
+use holdfast_core::units;
 use holdfast_protocol::metadata::{BackupMetadata, VolumeRead};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::HashSet;
@@ -195,7 +196,8 @@ fn unless_current(
     let reader = repository.reader()?;
     let mut files = stored::entries(reader.as_ref(), parent, root, paths.iter().map(PathBuf::as_path))?;
     files.retain(looks_unchanged);
-    eprintln!("comparing {} files with the previous backup", files.len());
+    let count = units::count(files.len(), "file");
+    eprintln!("comparing {count} with the previous backup");
     if stored::have_contents(reader.as_ref(), &files)? {
         return Ok(Vec::new());
     }

@@ -169,7 +169,7 @@ impl Connection {
 
             let (mut proof, started) = (Proof::default(), Instant::now());
             if read(&mut proof, &progress)? > MAX_YOUNG_BYTES {
-                eprintln!("reading the files again that had changed within a minute");
+                eprintln!("waiting up to a minute, to read the files again that have just changed");
                 std::thread::sleep(MIN_AGE.saturating_sub(started.elapsed()));
                 read(&mut proof, &ProgressCounter::default())?;
             }
