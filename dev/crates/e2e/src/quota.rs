@@ -82,7 +82,7 @@ impl LimitedTenant {
                 .status
                 .unwrap_or_default();
             Ok(match conditions::get(&status.conditions, conditions::READY) {
-                // The reason is from the policy's status and the limit from the Snapshot's, so they can arrive apart.
+                // The reason is from the policy's status, and the limit from the Snapshot's.
                 Some(ready)
                     if ready.reason == "QuotaExceeded" && ready.message.contains("allows 2 backups") =>
                 {
