@@ -49,6 +49,7 @@ pub struct Args {
 }
 
 /// A connection to the API server.
+#[derive(Clone)]
 pub struct Connection {
     /// Client with the user's credentials.
     pub client: Client,

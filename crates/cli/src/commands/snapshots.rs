@@ -9,6 +9,7 @@ use holdfast_cache::history::LiveObjects;
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::history::{Grade, Place};
+use holdfast_core::reasons::Reason;
 use holdfast_core::retention::KeepReason;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -225,8 +226,10 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     let status = snapshot.status.clone().unwrap_or_default();
     let phase = status.phase.unwrap_or(SnapshotPhase::Pending);
     let name = format!("{phase:?}");
-    let obstacle = conditions::get(&status.conditions, conditions::READY)
-        .filter(|ready| phase == SnapshotPhase::Pending && ready.reason != name);
+    // A safety backup has the reason `Running` between its two Jobs.
+    let obstacle = conditions::get(&status.conditions, conditions::READY).filter(|ready| {
+        phase == SnapshotPhase::Pending && ready.reason != name && ready.reason != Reason::Running
+    });
     let is_true = |condition| conditions::is_true(&status.conditions, condition);
     let flag = |is_set: bool, word: &str| is_set.then(|| word.to_owned());
     let standing = standing(snapshot);

@@ -350,7 +350,7 @@ async fn rollback_is_confirmed_after_its_check() {
 
     let page = submit("check=yes").await;
     assert!(
-        page.contains("no file to delete or replace") && page.contains(r#"name="confirm""#),
+        page.contains("found no file to delete") && page.contains(r#"name="confirm""#),
         "{page}"
     );
 

@@ -24,7 +24,7 @@ thread_local! {
     pub static INTERRUPTED: Arc<Notify> = Arc::default();
 }
 
-/// While this value exists, an interruption runs its cleanup and prints its message.
+/// While this value exists, an interruption runs its cleanup and prints its message, which may be empty.
 pub struct Notice {
     message: String,
     cleanup: Cell<Option<LocalBoxFuture<'static, ()>>>,
@@ -75,6 +75,7 @@ pub async fn during<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
     let notices: Vec<_> = NOTICES.take().iter().filter_map(Weak::upgrade).collect();
     let cleanups = notices.iter().filter_map(|notice| notice.cleanup.take());
     let _ = timeout(CLEANUP_LIMIT, join_all(cleanups)).await;
-    let messages: Vec<_> = notices.iter().map(|notice| notice.message.as_str()).collect();
+    let mut messages: Vec<_> = notices.iter().map(|notice| notice.message.as_str()).collect();
+    messages.retain(|message| !message.is_empty());
     bail!("interrupted. {}", messages.join("\n"))
 }

@@ -589,7 +589,12 @@ fn set_running(
     now: Timestamp,
 ) {
     // The hooks, the VolumeSnapshot and the Job are still to come.
-    let message = format!("The backup of PVC {} has started.", inputs.source.pvc());
+    let work = if first_reading::awaits_stop(view) {
+        "first reading"
+    } else {
+        "backup"
+    };
+    let message = format!("The {work} of PVC {} has started.", inputs.source.pvc());
     status.phase = Some(SnapshotPhase::Running);
     status.job = Some(job);
 

@@ -88,7 +88,11 @@ pub async fn record(
             retry_until: None,
             first_reading: Some(id.to_owned()),
         }));
-        let message = "The safety backup is waiting for its rollback to stop the application.";
+        let message = if id.is_empty() {
+            "No first reading was possible, so the safety backup reads every file once the application has stopped."
+        } else {
+            "The first reading has ended. The safety backup follows once the application has stopped."
+        };
         ConditionSet::new(&mut status.conditions, &view.metadata, now).set_state(
             State::Reconciling,
             Reason::Running,

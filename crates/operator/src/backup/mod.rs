@@ -6,7 +6,7 @@
 mod act;
 mod decide;
 pub mod exec;
-mod first_reading;
+pub(crate) mod first_reading;
 pub mod hooks;
 mod known;
 mod observe;

@@ -7,6 +7,7 @@
 use super::member::Member;
 use super::member_status::StatusUpdate;
 use super::{RETRY_DELAY, Reconciler, trail};
+use crate::backup::first_reading;
 use crate::cache::CachedNamespace;
 use crate::cache::keys::QueueKey;
 use crate::context::Error;
@@ -73,14 +74,15 @@ impl Reconciler<'_> {
         Ok(())
     }
 
-    /// A stopped backup may have committed a snapshot that its object never recorded.
+    /// A stopped backup may have committed a snapshot that its object never recorded. A first reading commits none.
     fn backup_was_stopped(&self, decision: &Decision) -> bool {
         if decision.verdict != DeletionVerdict::NoData(NoDataReason::NothingRecorded) {
             return false;
         }
 
         let jobs = self.ctx.cache.jobs_of(&decision.uid);
-        jobs.iter().any(|job| job.spec.suspend == Some(true))
+        jobs.iter()
+            .any(|job| job.spec.suspend == Some(true) && !first_reading::is_job(job))
     }
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.

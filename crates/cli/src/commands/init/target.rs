@@ -69,7 +69,7 @@ impl Target {
             return Ok(Found {
                 target: Self::Namespaced,
                 old,
-                connection: connection.in_namespace(&connection.namespace),
+                connection: connection.clone(),
             });
         };
 

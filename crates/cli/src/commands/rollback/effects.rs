@@ -55,7 +55,7 @@ fn describe_changes(changes: &ExpectedChanges) -> String {
     );
 
     match (changes.deleted_files, changes.replaced_files) {
-        (0, 0) => "The check found no file to delete or replace.".to_owned(),
+        (0, 0) => "The check found no file to delete, and none that differs in size or time.".to_owned(),
         (_, 0) => format!("The rollback {deletes}."),
         (0, _) => format!("The rollback {replaces}."),
         (_, _) => format!("The rollback {deletes} and {replaces}."),

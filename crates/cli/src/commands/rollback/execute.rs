@@ -38,7 +38,7 @@ const SUSPEND_CONTROLLER: &str =
 /// A confirmed rollback that holds its lock.
 pub struct Rollback<'a> {
     connection: &'a Connection,
-    lock: &'a Lock<'a>,
+    lock: &'a Lock,
     run: &'a RollbackRun,
     plans: &'a [VolumePlan],
     deadline: Option<Instant>,
@@ -72,7 +72,7 @@ impl<'a> Rollback<'a> {
     /// workloads that the user agreed to stop, and that `lock` covers.
     pub async fn prepare(
         connection: &'a Connection,
-        lock: &'a Lock<'a>,
+        lock: &'a Lock,
         run: &'a RollbackRun,
         plans: &'a [VolumePlan],
         confirmed: &[Workload],

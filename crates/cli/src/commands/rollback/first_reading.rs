@@ -20,6 +20,19 @@ use crate::terminal::{interrupt, submit};
 
 const UNCHANGED: &str = "Nothing was changed, and no workload was stopped.";
 
+/// The PVCs for which a first reading may shorten the downtime, with their safety backups.
+pub fn candidates<'a>(plans: &'a [VolumePlan], workloads: &[Workload]) -> Vec<(&'a String, Snapshot)> {
+    let is_running = workloads.iter().any(|workload| workload.replicas > 0);
+    plans
+        .iter()
+        .filter(|plan| {
+            let changes = plan.changes.as_ref();
+            is_running && changes.is_some_and(|changes| changes.offers_first_reading)
+        })
+        .filter_map(|plan| Some((&plan.volume.pvc, plan.safety_backup.clone()?)))
+        .collect()
+}
+
 /// Has each safety backup read its volume, if that shortens the downtime. An error says that nothing was changed.
 pub async fn run(
     connection: &Connection,
@@ -27,31 +40,22 @@ pub async fn run(
     workloads: &[Workload],
     deadline: Option<Instant>,
 ) -> Result<()> {
-    let backups: Vec<_> = plans
-        .iter()
-        .filter(|plan| {
-            plan.changes
-                .as_ref()
-                .is_some_and(|changes| changes.offers_first_reading)
-        })
-        .filter_map(|plan| Some((&plan.volume.pvc, plan.safety_backup.clone()?)))
-        .collect();
-    let is_running = workloads.iter().any(|workload| workload.replicas > 0);
-    if backups.is_empty() || !is_running || !permissions::allow_first_reading(connection).await {
+    let backups = candidates(plans, workloads);
+    if backups.is_empty() || !permissions::allow_first_reading(connection).await {
         return Ok(());
     }
 
     let notice = interrupt::Notice::new(UNCHANGED)?;
-    let (own, planned) = (
-        connection.in_namespace(&connection.namespace),
-        execute::safety_backups(plans),
-    );
+    let (own, planned) = (connection.clone(), execute::safety_backups(plans));
     notice.clean_up_with(async move { execute::cancel_safety_backups(&own, &planned).await });
 
     let read = async {
         let mut created = Vec::new();
         for (pvc, mut snapshot) in backups {
-            tell!("Preparing the safety backup of PVC {pvc} while the application still runs.");
+            tell!(
+                "Starting the first reading of PVC {pvc} while the application still runs. If much data has just \
+                 changed, this takes at least a minute."
+            );
             snapshot
                 .annotations_mut()
                 .insert(names::AWAITS_STOP.to_owned(), "true".to_owned());

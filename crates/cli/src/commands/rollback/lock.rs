@@ -43,8 +43,9 @@ impl fmt::Display for Superseded {
 impl std::error::Error for Superseded {}
 
 /// The Leases of one rollback.
-pub struct Lock<'a> {
-    connection: &'a Connection,
+#[derive(Clone)]
+pub struct Lock {
+    connection: Connection,
     holder: String,
     /// The locked object as `kind/name`, by the name of its Lease. All rollbacks acquire in this order, so one wins.
     objects: BTreeMap<String, String>,
@@ -53,11 +54,11 @@ pub struct Lock<'a> {
     acquired: Vec<String>,
 }
 
-impl<'a> Lock<'a> {
+impl Lock {
     /// Checks that no running rollback has one of the workloads or PVCs. Changes nothing, and takes up to
     /// [`LEASE_DURATION`].
     pub async fn check(
-        connection: &'a Connection,
+        connection: &Connection,
         holder: &str,
         workloads: &[Workload],
         pvcs: &[&str],
@@ -65,7 +66,7 @@ impl<'a> Lock<'a> {
         let pvc_titles = pvcs.iter().map(|pvc| format!("pvc/{pvc}"));
         let titles = workloads.iter().map(Workload::title).chain(pvc_titles);
         let mut lock = Self {
-            connection,
+            connection: connection.clone(),
             holder: holder.to_owned(),
             objects: titles.map(|title| (lease_name(&title), title)).collect(),
             expired: BTreeMap::new(),
@@ -174,7 +175,7 @@ impl<'a> Lock<'a> {
     async fn read(&self) -> Result<BTreeMap<String, Lease>> {
         let mut found = BTreeMap::new();
         for name in self.objects.keys() {
-            if let Some(lease) = objects::find(self.connection, name).await? {
+            if let Some(lease) = objects::find(&self.connection, name).await? {
                 found.insert(name.clone(), lease);
             }
         }
@@ -182,7 +183,7 @@ impl<'a> Lock<'a> {
     }
 
     async fn read_if_held(&self, name: &str) -> Result<Option<Lease>> {
-        let lease = objects::find::<Lease>(self.connection, name).await?;
+        let lease = objects::find::<Lease>(&self.connection, name).await?;
         Ok(lease.filter(|lease| {
             let holder = lease
                 .spec
@@ -210,7 +211,7 @@ impl<'a> Lock<'a> {
     }
 
     fn api(&self) -> Api<Lease> {
-        scoped(self.connection, Some(&self.connection.namespace))
+        scoped(&self.connection, Some(&self.connection.namespace))
     }
 
     fn refusal(&self, name: &str) -> anyhow::Error {

@@ -38,7 +38,7 @@ use crate::client::failure::{Code, failure};
 use crate::rollbacks::rollback_state::RollbackRun;
 use crate::rollbacks::workload::{self, Workload};
 use crate::terminal::transcript::{self, tell};
-use crate::terminal::{prompt, restore_check, submit};
+use crate::terminal::{interrupt, prompt, restore_check, submit};
 
 const EXAMPLES: &str = "Examples:
   kubectl holdfast rollback wiki --at 2d           # all PVCs of the policy, to the last run that is two days old
@@ -64,7 +64,7 @@ pub struct Args {
     no_safety_backup: bool,
     #[command(flatten)]
     user: RestoreUser,
-    /// How long to wait in all, such as 30m. Unlimited by default. After a timeout, the workload stays stopped.
+    /// How long to wait in all, such as 30m. Unlimited by default. After a timeout, a stopped workload stays stopped.
     #[arg(long, value_name = "DURATION")]
     timeout: Option<SignedDuration>,
     /// Only check the rollback, and show what it would do. The check runs a Job that reads the volumes.
@@ -130,7 +130,7 @@ pub struct Options<'a> {
 pub struct Planned<'a> {
     connection: &'a Connection,
     run: RollbackRun,
-    lock: Lock<'a>,
+    lock: Lock,
     plans: Vec<VolumePlan>,
     rest: Rest,
     workloads: Vec<Workload>,
@@ -219,6 +219,8 @@ impl Planned<'_> {
     /// Takes the lock only now, because it cannot be renewed during a prompt.
     async fn lock_and_run(&mut self) -> Result<String> {
         self.lock.acquire().await?;
+        let notice = interrupt::Notice::new("")?;
+        notice.clean_up_with(self.lock.clone().release());
 
         tokio::select! {
             result = Box::pin(self.run_locked()) => result,
@@ -279,9 +281,12 @@ impl Planned<'_> {
         }
 
         if plans.iter().all(|plan| plan.safety_backup.is_some()) {
-            tell!(
-                "  A safety backup reads all current data, even if little has changed, and keeps it for a week."
-            );
+            let when = if first_reading::candidates(plans, workloads).is_empty() {
+                "even if little has changed"
+            } else {
+                "if possible before the stop"
+            };
+            tell!("  A safety backup reads all current data, {when}, and keeps it for a week.");
         } else {
             tell!("  There is no safety backup, so this cannot be undone.");
         }

@@ -749,7 +749,7 @@ async fn answer_other_than_yes_or_no_is_asked_again() {
     assert_eq!((declined.code, env.take_steps().as_str()), (4, "check"));
 
     let confirmed = env.answer(ROLLBACK, &["y", " YES "]).await;
-    assert_eq!(confirmed.assert_has("no file to delete or replace").code, 0);
+    assert_eq!(confirmed.assert_has("found no file to delete").code, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -20,11 +20,29 @@ fn used_reading(env: &TestEnv) -> bool {
     job.to_string().contains("notes")
 }
 
+/// Starts a rollback, and presses Ctrl-C during its first reading.
+async fn interrupt_first_reading(env: &TestEnv) {
+    env.set_fault(Op::Read, Fault::Stall);
+    let (output, ()) = tokio::join!(env.run("rollback wiki --yes"), async {
+        tokio::time::sleep(std::time::Duration::from_mins(2)).await;
+        assert_eq!(safety_backups(env).len(), 1);
+        INTERRUPTED.with(|interrupted| interrupted.notify_one());
+    });
+    assert_eq!(output.assert_has("interrupted. Nothing was changed").code, 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn safety_backup_gets_the_notes_of_its_first_reading() {
     let env = changed().await;
     let output = expect(&env, ROLLBACK, DONE, ALL_STEPS).await;
-    output.assert_has("while the application still runs");
+    output
+        .assert_has("if possible before the stop")
+        .assert_has("while the application still runs");
+    let text = output.to_string();
+    assert!(
+        text.matches("The backup of PVC data has started").count() < 2,
+        "{text}"
+    );
     assert!(used_reading(&env));
 }
 
@@ -62,27 +80,37 @@ async fn timeout_during_the_first_reading_stops_nothing_and_cancels_the_safety_b
         "check",
     )
     .await;
-    let [name] = safety_backups(&env).try_into().unwrap();
-    let cancelled = env.get(&format!("snapshots/{name}"));
-    assert!(cancelled["metadata"]["deletionTimestamp"].is_string());
+    env.advance("5m").await;
+    assert_eq!(safety_backups(&env), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn ctrl_c_during_the_first_reading_stops_nothing_and_cancels_the_safety_backup() {
     let env = changed().await;
-    env.set_fault(Op::Read, Fault::Stall);
-    let (output, ()) = tokio::join!(env.run("rollback wiki --yes"), async {
-        tokio::time::sleep(std::time::Duration::from_mins(2)).await;
-        assert_eq!(safety_backups(&env).len(), 1);
-        INTERRUPTED.with(|interrupted| interrupted.notify_one());
-    });
-    assert_eq!(output.assert_has("interrupted. Nothing was changed").code, 1);
+    interrupt_first_reading(&env).await;
 
-    env.clear_faults();
     env.advance("5m").await;
     assert_eq!(safety_backups(&env), [""; 0]);
     assert_eq!(env.take_steps(), "check");
     assert_eq!(env.findings("").await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_rollback_releases_its_leases() {
+    let env = changed().await;
+    interrupt_first_reading(&env).await;
+    assert!(env.get(LEASE).is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn interrupted_first_reading_casts_no_doubt_on_the_list_of_backups() {
+    let env = changed().await;
+    let before = env.run("snapshots").await.to_string();
+    interrupt_first_reading(&env).await;
+
+    env.set_fault(Op::List, Fault::Stall);
+    env.advance("5m").await;
+    assert_eq!(env.run("snapshots").await.to_string(), before);
 }
 
 #[tokio::test(start_paused = true)]
@@ -98,7 +126,7 @@ async fn safety_backup_of_a_dead_rollback_never_reads_the_running_application_an
     env.clear_faults();
 
     env.advance("1h").await;
-    assert_eq!(safety_backups(&env).len(), 1);
+    env.run("snapshots").await.assert_has("Pending,SafetyBackup");
     env.advance("6h").await;
     assert_eq!(safety_backups(&env), [""; 0]);
     assert_eq!(env.take_steps(), "check");
