@@ -23,6 +23,8 @@ pub struct Move<'a> {
     pub former_pvc: String,
     /// Whether the new PVC is mounted where the former one was.
     pub has_same_path: bool,
+    /// Whether the former PVC belonged to a deleted workload, which this one only resembles.
+    pub is_guess: bool,
 }
 
 impl ProtectedPvcs {
@@ -80,6 +82,7 @@ impl ProtectedPvcs {
                         workload,
                         former_pvc: former_pvc.clone(),
                         has_same_path,
+                        is_guess: old.workload != workload.name,
                     });
                 }
             }
@@ -88,10 +91,8 @@ impl ProtectedPvcs {
         if moves.iter().any(|found| found.has_same_path) {
             moves.retain(|found| found.has_same_path);
         }
-        // A similar workload is only a guess.
-        let is_recorded = |found: &Move<'_>| self.mounts[&found.former_pvc].workload == found.workload.name;
-        if moves.iter().any(is_recorded) {
-            moves.retain(is_recorded);
+        if moves.iter().any(|found| !found.is_guess) {
+            moves.retain(|found| !found.is_guess);
         }
         moves
     }

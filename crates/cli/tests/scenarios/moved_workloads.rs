@@ -135,6 +135,8 @@ async fn move_of_a_renamed_workload_is_recognized_by_its_image() {
         env.settle().await;
 
         assert_eq!(env.findings("").await, expected);
+        let report = env.run("doctor").await;
+        assert_eq!(report.text.contains("may use"), expected == ERROR, "{report}");
     }
 }
 
@@ -215,4 +217,27 @@ async fn move_under_a_policy_from_git_is_repaired_in_git() {
     let manifests = env.ok(&env.run("doctor").await.command("protect")).await;
     manifests.assert_has("name: main").assert_has("name: moved");
     assert_eq!(env.names("snapshotpolicies"), ["main"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn similar_application_that_was_protected_beside_a_deleted_one_has_not_moved() {
+    let env = protected(&["data"]).await;
+    create_pvc(&env, "other", json!({}));
+    env.set_files("other", &[("live", 1 << 30)]);
+    let mut spec = env.get("deployments/wiki")["spec"].take();
+    spec["template"]["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"] = json!("other");
+    spec["selector"]["matchLabels"]["app"] = json!("blog");
+    spec["template"]["metadata"]["labels"]["app"] = json!("blog");
+    env.put("deployments/blog", json!({ "spec": spec }));
+    env.settle().await;
+    env.ok("protect deployment/blog").await;
+    env.settle().await;
+
+    env.delete("deployments/wiki");
+    assert_eq!(env.findings("").await, [""; 0]);
+
+    env.delete("persistentvolumeclaims/data");
+    assert_eq!(env.findings("").await, ["Error PvcMissing"]);
+    let report = env.run("doctor").await;
+    assert!(!report.text.contains("--to other"), "{report}");
 }

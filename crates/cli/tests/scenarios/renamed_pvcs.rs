@@ -94,7 +94,7 @@ async fn follow_doctor(env: &TestEnv, data: Data) {
     let report = env.run("doctor -A").await;
     let steps = steps(&report);
     assert!(
-        steps[0].contains("# first compare") || report.text.contains("That PVC still exists"),
+        steps[0].contains("# first compare") || report.text.contains("The old PVC still exists"),
         "{report}"
     );
     simulate_sessions(env);
@@ -227,7 +227,7 @@ async fn rename_is_recognized_if_the_policy_follows_before_the_old_pvc_is_delete
     let env = protected(&["data"]).await;
     use_new_pvc(&env, "fresh").await;
     assert_eq!(env.findings("").await, ERROR);
-    env.run("doctor").await.assert_has("That PVC still exists");
+    env.run("doctor").await.assert_has("The old PVC still exists");
 
     let sources = json!([{ "pvc": { "name": "moved" } }]);
     env.put("snapshotpolicies/main", json!({ "spec": { "sources": sources } }));

@@ -19,6 +19,9 @@ use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::{EMPTY_START_NOTICE, needs_backups};
 use crate::diagnosis::{Finding, Severity, Step};
 
+/// Policies that are created within this time count as created together.
+const SAME_SET_UP: SignedDuration = SignedDuration::from_hours(1);
+
 /// An error for each PVC that has replaced a protected one, even in a namespace that is labelled as unprotected.
 pub fn findings(index: &Index<'_>, now: Timestamp) -> Vec<Finding> {
     let all = index.inventory.pvcs.iter().filter(|pvc| needs_backups(pvc));
@@ -81,7 +84,44 @@ fn moves_to<'a>(index: &Index<'a>, pvc: &PersistentVolumeClaim, time: Timestamp)
             protected.add_pvc(&other.name_any(), &record);
         }
     }
-    protected.moves_to(&pvc.name_any(), &workloads)
+    let mut moves = protected.moves_to(&pvc.name_any(), &workloads);
+    moves.retain(|found| !found.is_guess || !was_protected_beside(index, pvc, &found.former_pvc));
+    moves
+}
+
+/// Whether the PVC has a policy of its own that is older than that of the PVC `former`, or hardly newer. The two then
+/// belong to different applications.
+fn was_protected_beside(index: &Index<'_>, pvc: &PersistentVolumeClaim, former: &str) -> bool {
+    let namespace = pvc.namespace().unwrap_or_default();
+    let policy_of = |name: &str| index.inventory.policy_of(&namespace, name);
+    let Some(own) = policy_of(&pvc.name_any()) else {
+        return false;
+    };
+
+    let mut pvcs = index.inventory.pvcs.iter();
+    let since = match policy_of(former) {
+        Some(policy) if policy.metadata.name == own.metadata.name => None,
+        Some(policy) => policy.creation_timestamp(),
+        None => pvcs
+            .find(|other| other.metadata.namespace == pvc.metadata.namespace && other.name_any() == former)
+            .and_then(|other| other.creation_timestamp()),
+    };
+    let times = own.creation_timestamp().zip(since);
+    times.is_some_and(|(own, former)| own.0.duration_since(former.0) < SAME_SET_UP)
+}
+
+/// The sentence that says why the move is assumed.
+pub fn describe(found: &Move<'_>, pvc: &str) -> String {
+    let (workload, former) = (found.workload, &found.former_pvc);
+    let title = format!("{}/{}", workload.kind, workload.name);
+    if found.is_guess {
+        format!(
+            "The workload {title} may use PVC {pvc} instead of PVC {former}, whose deleted workload had the same image \
+             and mount path."
+        )
+    } else {
+        format!("The workload {title} now uses PVC {pvc} instead of PVC {former}.")
+    }
 }
 
 /// `left` are the PVCs that need backups, and that no workload uses.
@@ -113,10 +153,7 @@ fn finding(
         Some(_) => return None,
     };
 
-    let message = format!(
-        "{problem} PVC {}, which {}/{} now uses instead of PVC {}.",
-        pvc.name, last.workload.kind, last.workload.name, former.name
-    );
+    let message = format!("{problem} PVC {}. {}", pvc.name, describe(last, &pvc.name));
     let mut finding = Finding::new(Severity::Error, pvc, reason, &message);
     let policy = policy_of(&former.name);
     if reason == Reason::PvcNotProtected {
@@ -131,7 +168,7 @@ fn finding(
         let label = format!("kubectl label {former} {UNPROTECTED_LABEL}=true");
         finding.commands.splice(..0, policy.map(|_| backup));
         finding = finding
-            .explain(["That PVC still exists. If the application lacks data, use it again, or roll back."])
+            .explain(["The old PVC still exists. If the application lacks data, use it again, or roll back."])
             .with([Step::new(rollback, "only if the application lacks data")])
             .with([Step::new(label, "once the application has its data")]);
     }

@@ -179,7 +179,7 @@ fn finding(index: &Index<'_>, volume: &Volume<'_>, problem: &Problem) -> Finding
         }
         Some(Kind::Missing) if let Some((pvc, found)) = moves::successor(index, volume) => finding
             .explain(last_good(volume))
-            .explain([format!("Its workload now uses PVC {} instead.", pvc.name)])
+            .explain([moves::describe(&found, &pvc.name)])
             .with(follow_move(index, volume, &pvc, &found)),
         Some(Kind::Missing) => finding
             .explain(had_populator(index, volume).then_some(APPLY_MANIFESTS))
