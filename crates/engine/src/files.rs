@@ -238,9 +238,15 @@ pub fn typable(path: &Path) -> String {
 pub fn find_name<'a>(entries: &'a [Entry], typed: &OsStr) -> Option<&'a Entry> {
     entries.iter().find(|entry| entry.name == typed).or_else(|| {
         let typed = typed.to_str().filter(|typed| !text::is_plain(typed.as_bytes()))?;
-        let mut alike = entries
-            .iter()
-            .filter(|entry| text::is_shown_as(entry.name.as_encoded_bytes(), typed));
+        let mut alike = entries.iter().filter(|entry| {
+            // macOS puts a no-break space into the names of screenshots.
+            let spaced = entry
+                .name
+                .to_str()
+                .map(|name| name.replace(['\u{a0}', '\u{202f}'], " "));
+            text::is_shown_as(entry.name.as_encoded_bytes(), typed)
+                || spaced.is_some_and(|name| text::is_shown_as(name.as_bytes(), typed))
+        });
         let first = alike.next()?;
         alike.next().is_none().then_some(first)
     })

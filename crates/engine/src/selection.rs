@@ -69,10 +69,11 @@ impl Selection {
         let Some(missing) = self.0.iter().find(|path| !is_in_backup(path)) else {
             return Ok(());
         };
-        Err(rejected(
-            missing,
-            "is not in the backup, or leads through a symlink",
-            "Paths are relative to the volume's root and cannot contain wildcards",
-        ))
+        let remedy = if missing.to_string_lossy().contains(['*', '?']) {
+            "Name each file or directory, because a path cannot contain wildcards"
+        } else {
+            "Give the exact path from the volume's root"
+        };
+        Err(rejected(missing, "is not in the backup", remedy))
     }
 }

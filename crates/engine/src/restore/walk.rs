@@ -204,7 +204,7 @@ fn list(source: &dyn Source, directory: &Entry) -> Result<Vec<Entry>, EngineErro
 /// A selected database also selects its logs.
 ///
 /// # Errors
-/// If a log is selected without its database, or the repository is unreachable.
+/// If a log is selected without its database, a selected path leads through a symlink, or the repository is unreachable.
 pub(crate) fn select_entries(
     source: &dyn Source,
     selection: &Selection,
@@ -233,6 +233,16 @@ pub(crate) fn select_entries(
     }
 
     entries.retain(|entry| is_selected(entry) || logs.contains(&entry.name));
+    for link in entries
+        .iter()
+        .filter(|entry| entry.info.kind == FileKind::Symlink)
+    {
+        let path = directory.join(&link.name);
+        if is_selected(link) && !selection.contains(&path) {
+            let why = "is a symlink in the backup, and a path cannot lead through a symlink";
+            return Err(rejected(&path, why, "Select the path that it points to"));
+        }
+    }
     Ok(())
 }
 

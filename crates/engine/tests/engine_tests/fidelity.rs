@@ -180,6 +180,7 @@ on_both_engines!(
     corrupt_blob_loses_only_its_file,
     selection_changes_only_selected_paths,
     invalid_selection_writes_nothing,
+    ordinary_space_selects_a_name_with_a_no_break_space,
     default_omissions_are_reported,
     names_are_preserved,
 );
@@ -520,6 +521,15 @@ fn selection_changes_only_selected_paths(mut setup: Setup) {
     assert_eq!((restored.files, restored.mismatches), (2, Vec::new()));
 }
 
+fn ordinary_space_selects_a_name_with_a_no_break_space(mut setup: Setup) {
+    let stored = "at 9.41\u{202f}AM.png";
+    setup.write(stored, "picture");
+    let id = setup.snapshot();
+    let paths = vec!["at 9.41 AM.png".to_owned()];
+    setup.restore(&id, |o| o.paths = paths).unwrap();
+    assert_eq!(fs::read(setup.target().join(stored)).unwrap(), b"picture");
+}
+
 fn invalid_selection_writes_nothing(mut setup: Setup) {
     let target = setup.target();
     std::os::unix::fs::symlink("sub", setup.fixture.source().join("link")).unwrap();
@@ -531,6 +541,7 @@ fn invalid_selection_writes_nothing(mut setup: Setup) {
     let before = tree(&target);
     for (path, why) in [
         ("missing", "not in the backup"),
+        ("*.txt", "not in the backup"),
         ("link/b", "through a symlink"),
         ("sub/b", "symlink in the target"),
         ("../a", "`..`"),
@@ -540,7 +551,10 @@ fn invalid_selection_writes_nothing(mut setup: Setup) {
         let error = setup
             .restore(&id, |o| (o.paths, o.existing) = (paths, Existing::Reject))
             .unwrap_err();
-        assert!(error.to_string().contains(why), "{error}");
+        let message = error.to_string();
+        assert!(message.contains(why), "{error}");
+        assert_eq!(message.contains("symlink"), why.contains("symlink"), "{error}");
+        assert_eq!(message.contains("wildcards"), path.contains('*'), "{error}");
         assert_eq!(tree(&target), before);
     }
 }

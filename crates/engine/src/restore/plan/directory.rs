@@ -314,8 +314,10 @@ impl<'a> Comparison<'a> {
         if !selection.includes(path.parent().unwrap_or(path)) {
             let (why, remedy) = if only_one_is_directory && found.is_symlink() {
                 ("is a symlink in the target", MOVE_AWAY)
+            } else if only_one_is_directory && found.is_dir() {
+                ("is a directory in the target, but not in the backup", MOVE_AWAY)
             } else if only_one_is_directory {
-                ("has different types in the backup and the target", MOVE_AWAY)
+                ("is a directory in the backup, but not in the target", MOVE_AWAY)
             } else if options.existing == Existing::Reject && selection.contains(path) {
                 (
                     "exists in the target",
