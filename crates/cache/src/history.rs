@@ -10,6 +10,7 @@ use crate::health::{self, PvcState};
 use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
 use crate::{retention, standing};
+use holdfast_api::verification::VerificationRun;
 use holdfast_api::{DeletedSnapshot, SnapshotPolicy, names};
 use holdfast_core::history::{Backup, History, Origin, Provenance, Sizes, is_uid};
 use holdfast_core::retention::ended;
@@ -17,6 +18,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use std::sync::Arc;
+
+/// The last verifications of a policy, of every mode, repository and PVC.
+pub fn verifications(policy: &SnapshotPolicy) -> impl Iterator<Item = &VerificationRun> {
+    policy.status.iter().flat_map(|status| {
+        let whole_policy = status.quick_verification.iter().chain(&status.deep_verification);
+        status.verifications.values().chain(whole_policy)
+    })
+}
 
 /// The history of a PVC, which may be missing. `snapshots` are those whose [`SnapshotView::pvc`] it is. Their policy adds
 /// the sizes of pruned backups, if it is among `policies`.

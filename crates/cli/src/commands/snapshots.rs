@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use holdfast_api::snapshot::{DisplayValues, SnapshotPhase};
 use holdfast_api::{DeletedSnapshot, Snapshot, conditions};
-use holdfast_cache::history::LiveObjects;
+use holdfast_cache::history::{LiveObjects, verifications};
 use holdfast_cache::keys::ObjectKey;
 use holdfast_core::command::Command;
 use holdfast_core::history::{Grade, Place};
 use holdfast_core::reasons::Reason;
 use holdfast_core::retention::KeepReason;
+use holdfast_protocol::work::short_id;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 
@@ -102,7 +103,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return Ok(String::new());
     }
 
-    let rows = all.iter().map(|snapshot| row(snapshot, &lost, &kept));
+    let rows = all.iter().map(|snapshot| row(snapshot, &lost, &kept, &live));
     Ok(args.format.table(columns(args), rows))
 }
 
@@ -221,8 +222,15 @@ fn with_lost_data(
     lost
 }
 
+/// Whether the last verification of a policy in the Snapshot's namespace has named its backup as damaged.
+fn is_damaged(snapshot: &Snapshot, live: &LiveObjects) -> bool {
+    let policies = live.policies(&snapshot.namespace().unwrap_or_default());
+    let mut damaged = policies.flat_map(verifications).flat_map(|run| &run.damaged_ids);
+    crate::backups::snapshots::id(snapshot).is_some_and(|id| damaged.any(|other| other == short_id(id)))
+}
+
 /// The phase of the Snapshot, followed by its flags. `lost` are the last backups of lost data.
-fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
+fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, live: &LiveObjects) -> String {
     let status = snapshot.status.clone().unwrap_or_default();
     let phase = status.phase.unwrap_or(SnapshotPhase::Pending);
     let name = format!("{phase:?}");
@@ -243,6 +251,7 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
         obstacle.map(|ready| ready.reason.to_string()),
         flag(is_true(conditions::DELETION_HELD), "Held"),
         flag(is_true(conditions::VANISHED), "Vanished"),
+        flag(is_damaged(snapshot, live), "Damaged"),
         flag(is_true(conditions::UNREACHABLE), "Unreachable"),
         flag(lost.contains(&ObjectKey::of(snapshot)), "EarlierData"),
         other_hostname(snapshot).map(|hostname| format!("From:{}", printable(hostname))),
@@ -261,7 +270,7 @@ fn state(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>) -> String {
     words.into_iter().flatten().collect::<Vec<_>>().join(",")
 }
 
-fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy) -> [String; 13] {
+fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy, live: &LiveObjects) -> [String; 13] {
     let status = snapshot.status.clone().unwrap_or_default();
     let size = status.stats.as_ref().map(|stats| stats.size_bytes);
     let display = DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref());
@@ -279,7 +288,7 @@ fn row(snapshot: &Snapshot, lost: &BTreeSet<ObjectKey>, kept: &KeptBy) -> [Strin
         snapshot.name_any(),
         cell(taken_by(snapshot)),
         cell(pvc(snapshot)),
-        state(snapshot, lost),
+        state(snapshot, lost, live),
         cell(data_time(snapshot).map(|time| format!("{time:.0}"))),
         cell(display.duration),
         cell(display.size),
@@ -314,7 +323,9 @@ mod tests {
             snapshot("unpinned", |_| {}),
         ];
         assert_eq!(
-            all.map(|snapshot| state(&snapshot, &BTreeSet::new()).ends_with(",Pinned")),
+            all.map(
+                |snapshot| state(&snapshot, &BTreeSet::new(), &LiveObjects::default()).ends_with(",Pinned")
+            ),
             [true, true, false]
         );
     }

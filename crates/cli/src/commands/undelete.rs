@@ -202,7 +202,7 @@ fn quota_warnings(limits: &[Limit], selected: &[&Deletion]) -> Vec<String> {
 pub async fn run(connection: &Connection, args: &Args, namespace_choice: NamespaceChoice) -> Result<String> {
     let listed = read(connection, args, namespace_choice).await?;
     let all = listed.listing.deletions();
-    let selected = select_by_arguments(connection, args, &all).await?;
+    let selected = select_by_arguments(connection, args, &all, &listed.listing).await?;
 
     let waiting = all
         .iter()
@@ -280,11 +280,26 @@ async fn select_by_arguments<'a>(
     connection: &Connection,
     args: &Args,
     all: &'a [Deletion],
+    listing: &Listing,
 ) -> Result<BTreeMap<&'a String, &'a Deletion>> {
+    let is_live = |name: String| {
+        listing.snapshots.iter().any(|snapshot| {
+            snapshot.name_any() == name
+                && snapshot.metadata.namespace.as_ref() == Some(&connection.namespace)
+                && snapshots::is_available(snapshot)
+                && all.iter().all(|deletion| deletion.snapshot != name)
+        })
+    };
+
     let mut selected = Vec::new();
     for object in &args.object {
         let found = match select(all, object, &connection.namespace) {
             Ok(found) => found,
+            // So that an interrupted command can be repeated.
+            Err(_) if arguments::any_snapshot(object).is_ok_and(is_live) => {
+                note!("note: {object} is not deleted");
+                continue;
+            }
             Err(error) => select_by_pvcs(connection, all, object).await?.ok_or(error)?,
         };
         selected.extend(found);

@@ -1,10 +1,11 @@
 //! Reads the cluster's StorageClasses and VolumeSnapshotClasses, as far as the user may. A user who may not list
 //! StorageClasses gets the summary that the operator publishes in the namespace.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_api::class_summary::{ClassSummary, summarize};
 use holdfast_api::names::STORAGE_CLASSES_KEY;
 use http::StatusCode;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::Api;
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
@@ -53,6 +54,34 @@ impl Classes {
     pub fn shared_directory(&self, name: Option<&str>) -> Option<String> {
         self.get(name)?.shared_directory.clone()
     }
+}
+
+/// Fails if a PVC with this `storageClassName` would never get a volume. A volume that was created by hand needs no
+/// StorageClass, so a user who may not list volumes only gets a warning.
+pub async fn ensure_storage_class(connection: &Connection, name: &str) -> Result<()> {
+    let Some(classes) = storage_classes(connection).await? else {
+        return Ok(());
+    };
+    let names: Vec<_> = classes.into_iter().map(|class| class.name).collect();
+    if name.is_empty() || names.iter().any(|other| other == name) {
+        return Ok(());
+    }
+
+    let message = format!(
+        "there is no StorageClass {name}: choose one of [{}]",
+        names.join(", ")
+    );
+    match connect::list(&Api::<PersistentVolume>::all(connection.client.clone())).await {
+        Ok(volumes) => {
+            let mut specs = volumes.iter().flat_map(|volume| &volume.spec);
+            ensure!(
+                specs.any(|spec| spec.storage_class_name.as_deref() == Some(name)),
+                message
+            );
+        }
+        Err(_) => crate::client::warn(&message),
+    }
+    Ok(())
 }
 
 /// [`Classes::storage`].

@@ -228,3 +228,87 @@ async fn lists_in_flags_may_have_spaces() {
     let retention = env.get("snapshotpolicies/wiki")["spec"]["retention"].take();
     assert_eq!([&retention["keepDaily"], &retention["keepWeekly"]], [7, 4]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn mistyped_storage_class_is_refused_unless_a_volume_has_it() {
+    let env = TestEnv::protected().await;
+    let line = "restore wiki --to copy --storage-class manual --timeout 5m";
+    for flags in ["", "--dry-run=server"] {
+        let output = env.run(&format!("{line} {flags}")).await;
+        output.assert_has("no StorageClass manual").assert_has("standard");
+        assert_eq!(output.code, 1);
+    }
+    assert_eq!(env.names("restores"), [""; 0]);
+
+    // A manifest may be for another cluster.
+    env.ok(&format!("{line} --dry-run -o yaml")).await;
+    env.put(
+        "persistentvolumes/static",
+        json!({ "spec": { "storageClassName": "manual" } }),
+    );
+    env.ok(&format!("{line} --dry-run=server")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_into_a_missing_namespace_says_so() {
+    let env = TestEnv::protected().await;
+    let output = env.run("restore wiki --to nosuch/copy").await;
+    assert_eq!(output.assert_has("there is no namespace nosuch").code, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_into_the_pvc_of_a_repository_offers_no_way_to_overwrite_it() {
+    let env = TestEnv::protected().await;
+    history::create_pvc(&env, "vault", json!({}));
+    env.ok("init pvc://vault --name vault").await;
+
+    let output = env.run("restore wiki --to vault --yes").await;
+    output.assert_has("stores the data of");
+    assert!(!output.text.contains("--delete-extra"), "{output}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_restore_into_a_new_pvc_says_that_there_is_none() {
+    let env = TestEnv::protected().await;
+    env.set_fault(
+        Op::Restore,
+        Fault::FailWhileWriting(FailureClass::SnapshotsDamaged),
+    );
+    let output = env.run("restore wiki --to copy").await;
+    assert_eq!(output.assert_has("No PVC was created").code, 1);
+    env.settle().await;
+    assert!(env.get("persistentvolumeclaims/copy").is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn path_can_start_with_a_dash() {
+    let env = TestEnv::protected().await;
+    env.set_files("data", &[("-rf", 1 << 30)]);
+    env.ok("backup wiki").await;
+    env.set_files("data", &[("other", 1 << 30)]);
+
+    env.ok("restore wiki --path -rf --yes").await;
+    assert!(env.files("data").contains_key("-rf"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshots_marks_only_the_backups_that_a_verification_found_damaged() {
+    let env = TestEnv::protected().await;
+    env.edit_backups(|backup| backup.damaged = true);
+    env.ok("backup wiki").await;
+    assert_eq!(env.run("verify wiki").await.code, 1);
+
+    let output = env.ok("snapshots --no-headers").await;
+    let marks: Vec<_> = output.text.lines().map(|row| row.contains(",Damaged")).collect();
+    assert_eq!(marks, [true, false], "{output}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn undelete_of_a_backup_that_is_not_deleted_succeeds() {
+    let env = TestEnv::protected().await;
+    let name = env.names("snapshots").remove(0);
+    env.ok(&format!("undelete {name}"))
+        .await
+        .assert_has("is not deleted");
+    assert_eq!(env.run("undelete wiki-typo").await.code, 1);
+}

@@ -382,9 +382,13 @@ fn before_writing(mut failed: Failed, item: &RestoreItem) -> Failed {
 /// Classifies a failure after the first write.
 fn while_writing(failure: Failure, item: &RestoreItem) -> Failed {
     if item.exclusive {
-        return failure
-            .map(|why| format!("{why}. The target is partly restored"))
-            .into();
+        // Only the operator knows whether a new volume becomes a PVC.
+        let state = if item.new_volume {
+            "The restore is incomplete"
+        } else {
+            "The target is partly restored"
+        };
+        return failure.map(|why| format!("{why}. {state}")).into();
     }
 
     // Overwriting again could destroy what the application has written in the meantime.

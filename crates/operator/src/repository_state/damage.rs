@@ -76,13 +76,7 @@ pub fn was_found_in(ctx: &Context, repository: &RepositoryKey, namespace: &str, 
     let in_namespace = policies
         .iter()
         .filter(|policy| policy.metadata.namespace.as_deref() == Some(namespace));
-    let mut runs = in_namespace.flat_map(|policy| &policy.status).flat_map(|status| {
-        status
-            .verifications
-            .values()
-            .chain(&status.quick_verification)
-            .chain(&status.deep_verification)
-    });
+    let mut runs = in_namespace.flat_map(|policy| holdfast_cache::history::verifications(policy));
 
     runs.any(|run| {
         run.damaged_ids.len() >= DAMAGED_LIMIT

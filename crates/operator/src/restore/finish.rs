@@ -159,8 +159,11 @@ async fn end_with(
     after.retried_failure = None;
 
     // `status.failure` has only the cause, because a rollback of several PVCs draws its own conclusion.
+    let conclude = |sentence| format!("{}. {sentence}", message.trim_end_matches('.'));
     let message = &if after.target_unchanged && Target::of(&facts.restore).has_volume() {
-        format!("{}. Nothing was written.", message.trim_end_matches('.'))
+        conclude("Nothing was written.")
+    } else if failed && new_pvc::leaves_no_pvc(facts) {
+        conclude("No PVC was created.")
     } else {
         message.to_owned()
     };

@@ -603,12 +603,14 @@ pub async fn find(connection: &Connection, args: &FindArgs) -> Result<String> {
     }
     // A script relies on the failure to learn that the file is missing.
     if is_missing {
-        let advice = if found.is_empty() {
+        let advice = if !found.is_empty() {
+            print(&text)?;
+            "The listed paths are similar"
+        } else if args.path.contains('/') {
             "Paths are relative to the volume's root, not to the container's. To search every directory, give only a \
              name or a part of it"
         } else {
-            print(&text)?;
-            "The listed paths are similar"
+            "No name in any directory contains that text: try a shorter part of the name"
         };
         anyhow::bail!("found no backup that has \"{}\". {advice}", typable(&args.path));
     }

@@ -57,6 +57,12 @@ fn path(file: &File) -> String {
 pub fn missing(path: &str, newest: Option<&Backup>, names: &Names, find: impl Fn(&str) -> Command) -> String {
     let path = &typable(path);
     let Some(Backup { id, started }) = newest else {
+        if path.contains(['*', '?']) {
+            return format!(
+                "found no backup that has \"{path}\". Only a search takes wildcards: run `{}`",
+                find(path)
+            );
+        }
         let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or(path);
         return format!(
             "found no backup that has \"{path}\". Paths are relative to the volume's root: search for similar names with `{}`",

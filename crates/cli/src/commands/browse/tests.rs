@@ -268,6 +268,14 @@ fn versions_and_missing_paths_name_the_newest_backup() {
 }
 
 #[test]
+fn path_with_a_wildcard_is_passed_on_to_find() {
+    let message = render::missing("*.txt", None, &Names::new(), |pattern| {
+        holdfast_core::command::Command::new("find wiki").arg(pattern)
+    });
+    assert!(message.contains("find wiki '*.txt'"), "{message}");
+}
+
+#[test]
 fn suggested_pattern_matches_a_name_with_special_characters() {
     for name in ["a [1].jpg", "{a,b}", "[", r"a\b"] {
         let message = render::missing(name, None, &Names::new(), |pattern| {

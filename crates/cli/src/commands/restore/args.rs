@@ -58,7 +58,7 @@ pub struct Args {
     pub to: Option<String>,
     /// Restore only this file or directory, relative to the volume's root, as `ls` shows it. No wildcards.
     /// An SQLite database is restored with its log. Can be repeated.
-    #[arg(long)]
+    #[arg(long, allow_hyphen_values = true)]
     pub path: Vec<String>,
     /// Merge the backup into a PVC that has data: overwrite files, and keep those that are not in the backup. This can
     /// corrupt a database; use `rollback` for one. The default with --path.

@@ -221,7 +221,12 @@ impl ExistingPvc<'_> {
 
     /// What else the user can do if the PVC's files keep the `refused` Restore from writing, with a leading space.
     pub fn advice(&self, refused: &Restore) -> String {
-        let is_unusable = runs::has_reason(refused, &[Reason::TargetNotUsable]);
+        // Without a Job, the operator has refused the PVC whatever its files are.
+        let had_job = refused
+            .status
+            .as_ref()
+            .is_some_and(|status| status.timing.is_some());
+        let is_unusable = had_job && runs::has_reason(refused, &[Reason::TargetNotUsable]);
         match WriteMode::of(self.args) {
             _ if !is_unusable => String::new(),
             // The Restore already does what a rollback would.

@@ -13,8 +13,8 @@ use holdfast_api::{Repository, Restore, RestoreSpec, Snapshot, SnapshotPolicy};
 use holdfast_core::command::Command;
 use holdfast_core::reasons::Reason;
 use holdfast_protocol::ids::RepositoryId;
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::ResourceExt as _;
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
+use kube::{Api, ResourceExt as _};
 
 pub use self::args::Args;
 use self::existing::{ExistingPvc, WriteMode};
@@ -25,9 +25,9 @@ use crate::backups::snapshots;
 use crate::client::connect::Connection;
 use crate::client::objects;
 use crate::client::patch::RequestMode;
-use crate::protection::classes::storage_classes;
+use crate::protection::classes::{ensure_storage_class, storage_classes};
 use crate::terminal::choose::{self, Access, Request, Scans};
-use crate::terminal::submit::{self, Deleted, OutOfSight};
+use crate::terminal::submit::{self, Deleted, DryRun, OutOfSight};
 use crate::terminal::{interrupt, restore_check, transcript};
 use crate::workloads::volumes::{ensure_not_terminating, warn_if_released};
 
@@ -327,6 +327,12 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
         );
     }
 
+    let namespace = Api::<Namespace>::all(connection.client.clone()).get_opt(to).await;
+    // A tenant may be forbidden to check.
+    ensure!(
+        !matches!(namespace, Ok(None)),
+        "there is no namespace {to}: correct --to, or run `kubectl create namespace {to}`"
+    );
     bail!(
         "Repository {name} serves only its own namespace, and {to} has no Repository that is connected to the \
          same storage. Nothing was created. To connect it:\n    {}",
@@ -335,6 +341,12 @@ async fn same_repository(connection: &Connection, name: &str, to: &str) -> Resul
 }
 
 async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<NewPvc> {
+    // A printed manifest may be for another cluster.
+    if let Some(class) = &args.storage.storage_class
+        && args.flags.dry_run != Some(DryRun::Client)
+    {
+        ensure_storage_class(connection, class).await?;
+    }
     let storage_class_name = match (&args.storage.storage_class, original) {
         (None, Some(original)) => inherited_class(connection, original).await?,
         (requested, _) => requested.clone(),

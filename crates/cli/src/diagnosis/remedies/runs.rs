@@ -27,7 +27,10 @@ impl Context<'_> {
         if self.is::<Snapshot>() && self.object.has_failed() {
             Some(self.backup())
         } else if self.is::<Restore>() && self.object.has_failed() {
-            Some(delete(&self.this, "removes the failed Restore and keeps the PVC"))
+            Some(delete(
+                &self.this,
+                "removes the failed Restore, and keeps any PVC",
+            ))
         } else if cause == Some(Reason::SnapshotVanished) {
             Some(self.delete_vanished())
         } else if self.can_never_start(cause?) {

@@ -24,7 +24,7 @@ use crate::terminal::namespaces;
 use crate::terminal::output::{Column, cell, table};
 
 /// Describes a PVC that a recovery can overwrite.
-pub const LACKS_DATA: &str = "The PVC has shrunk, or was re-created or only partly restored. It may lack its earlier data, and may hold newer data.";
+pub const LACKS_DATA: &str = "The PVC may lack its earlier data, and may hold newer data. The doctor command says what happened to it.";
 pub const OVERWRITE_EFFECT: &str = "Overwriting stops the application, takes a safety backup, and DELETES the files that \
     are not in the backup, including those that the policy excluded.";
 
