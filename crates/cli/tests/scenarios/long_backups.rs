@@ -207,6 +207,11 @@ async fn follow_first_backup(engine: &str, mode: &str, limit: Option<&str>) {
 
     env.clear_faults();
     env.settle().await;
+    if mode == "Block" {
+        // The device was in use, and the policy has no hooks.
+        env.ok("accept pvc/data --inconsistent").await;
+        env.settle().await;
+    }
     env.ok("doctor -A").await;
     assert_eq!(phases(&env), [0, 0, 2, 0]);
     assert_ne!(maintained(&env)[1], full);
