@@ -377,7 +377,7 @@ impl Pages for Counting<'_> {
     }
 }
 
-/// Memory grows with records and namespaces, not with objects.
+/// Memory grows with records and namespaces, and by one key for each page.
 #[tokio::test]
 #[ignore = "slow"]
 async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
@@ -418,8 +418,10 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     assert_eq!(steps, KEYS / PAGE);
     assert_eq!(pages.largest.into_inner(), PAGE);
     let listed: usize = (0..KEYS).map(|number| key(number).len()).sum();
+    // The listing keeps the last key of each page, to notice a server that repeats itself.
+    let page_ends = steps * (key(0).len() + 8);
     assert!(
-        peak < first + 4_096 && peak * 100 < listed,
+        peak < first + page_ends + 4_096 && peak * 100 < listed,
         "state size {first} after one page and {peak} at peak, for {listed} bytes of keys"
     );
     let complete = walk.finish(at(101));
