@@ -6,7 +6,7 @@
 mod act;
 mod decide;
 pub mod exec;
-pub(crate) mod first_reading;
+mod first_reading;
 pub mod hooks;
 mod known;
 mod observe;

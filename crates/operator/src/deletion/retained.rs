@@ -7,7 +7,6 @@
 use super::member::Member;
 use super::member_status::StatusUpdate;
 use super::{RETRY_DELAY, Reconciler, trail};
-use crate::backup::first_reading;
 use crate::cache::CachedNamespace;
 use crate::cache::keys::QueueKey;
 use crate::context::Error;
@@ -82,7 +81,7 @@ impl Reconciler<'_> {
 
         let jobs = self.ctx.cache.jobs_of(&decision.uid);
         jobs.iter()
-            .any(|job| job.spec.suspend == Some(true) && !first_reading::is_job(job))
+            .any(|job| job.spec.suspend == Some(true) && job.annotation(names::AWAITS_STOP).is_none())
     }
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.

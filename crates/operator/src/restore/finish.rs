@@ -162,7 +162,10 @@ async fn end_with(
     let conclude = |sentence| format!("{}. {sentence}", message.trim_end_matches('.'));
     let message = &if after.target_unchanged && Target::of(&facts.restore).has_volume() {
         conclude("Nothing was written.")
-    } else if failed && new_pvc::leaves_no_pvc(facts) {
+    } else if failed
+        && matches!(Target::of(&facts.restore), Target::NewPvc(_))
+        && new_pvc::leaves_no_pvc(facts)
+    {
         conclude("No PVC was created.")
     } else {
         message.to_owned()

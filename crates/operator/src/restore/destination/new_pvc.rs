@@ -3,7 +3,6 @@
 //! The PVC starts as a *reservation*: its `volumeName` is the volume that the prime PVC still holds. It therefore takes
 //! its name and its quota, but no provisioner acts on it and no pod can mount it.
 
-use super::Target;
 use crate::context::{Context, Error};
 use crate::jobs::volumes::recorded;
 use crate::jobs::{StartError, admission, blocked};
@@ -113,11 +112,10 @@ fn reservation(facts: &RestoreFacts) -> Option<&PersistentVolumeClaim> {
     (facts.created(pvc) && pvc.is_pending()).then_some(&*pvc.object)
 }
 
-/// Whether a Restore that fails now was to create a PVC, and has not handed its volume over.
+/// Whether the PVC is missing or still a reservation, so that a failure leaves none.
 #[must_use]
 pub fn leaves_no_pvc(facts: &RestoreFacts) -> bool {
-    matches!(Target::of(&facts.restore), Target::NewPvc(_))
-        && (facts.named_pvc.is_none() || reservation(facts).is_some())
+    facts.named_pvc.is_none() || reservation(facts).is_some()
 }
 
 /// Deletes the reservation, if any.
