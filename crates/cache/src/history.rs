@@ -19,7 +19,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use std::sync::Arc;
 
-/// The last verifications of a policy, of every mode, repository and PVC.
+/// The latest quick and deep verification results in a policy's status, for all of its repositories and PVCs.
 pub fn verifications(policy: &SnapshotPolicy) -> impl Iterator<Item = &VerificationRun> {
     policy.status.iter().flat_map(|status| {
         let whole_policy = status.quick_verification.iter().chain(&status.deep_verification);

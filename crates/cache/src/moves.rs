@@ -23,7 +23,7 @@ pub struct Move<'a> {
     pub former_pvc: String,
     /// Whether the new PVC is mounted where the former one was.
     pub has_same_path: bool,
-    /// Whether the former PVC belonged to a deleted workload, which this one only resembles.
+    /// Whether `former_pvc` was used by another workload, now deleted, with the same image and mount path.
     pub is_guess: bool,
 }
 

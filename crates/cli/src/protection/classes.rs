@@ -56,8 +56,8 @@ impl Classes {
     }
 }
 
-/// Fails if a PVC with this `storageClassName` would never get a volume. A volume that was created by hand needs no
-/// StorageClass, so a user who may not list volumes only gets a warning.
+/// Fails if a PVC with this `storageClassName` would never get a volume. A statically provisioned PersistentVolume
+/// can have a class name without a StorageClass, so a user who may not list PersistentVolumes only gets a warning.
 pub async fn ensure_storage_class(connection: &Connection, name: &str) -> Result<()> {
     let Some(classes) = storage_classes(connection).await? else {
         return Ok(());

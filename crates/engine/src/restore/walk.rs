@@ -204,7 +204,8 @@ fn list(source: &dyn Source, directory: &Entry) -> Result<Vec<Entry>, EngineErro
 /// A selected database also selects its logs.
 ///
 /// # Errors
-/// If a log is selected without its database, a selected path leads through a symlink, or the repository is unreachable.
+/// If a write-ahead log is selected without its database, a parent of a selected path is a symlink in the backup, or the
+/// repository is unreachable.
 pub(crate) fn select_entries(
     source: &dyn Source,
     selection: &Selection,

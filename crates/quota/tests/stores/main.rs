@@ -377,7 +377,7 @@ impl Pages for Counting<'_> {
     }
 }
 
-/// Memory grows with records and namespaces, and by one key for each page.
+/// Listing a bucket keeps state for each ledger record, namespace and page of results, but not for each object.
 #[tokio::test]
 #[ignore = "slow"]
 async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {

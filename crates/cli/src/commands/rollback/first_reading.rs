@@ -20,7 +20,8 @@ use crate::terminal::{interrupt, submit};
 
 const UNCHANGED: &str = "Nothing was changed, and no workload was stopped.";
 
-/// The PVCs for which a first reading may shorten the downtime, with their safety backups.
+/// The PVCs that are large enough to be read before the workloads are scaled down, each with its planned safety backup.
+/// Empty if no workload is running.
 pub fn candidates<'a>(plans: &'a [VolumePlan], workloads: &[Workload]) -> Vec<(&'a String, Snapshot)> {
     let is_running = workloads.iter().any(|workload| workload.replicas > 0);
     plans

@@ -64,7 +64,7 @@ pub struct Args {
     no_safety_backup: bool,
     #[command(flatten)]
     user: RestoreUser,
-    /// How long to wait in all, such as 30m. Unlimited by default. After a timeout, a stopped workload stays stopped.
+    /// How long to wait in all, such as 30m. Unlimited by default. A timeout does not scale the workload up again.
     #[arg(long, value_name = "DURATION")]
     timeout: Option<SignedDuration>,
     /// Only check the rollback, and show what it would do. The check runs a Job that reads the volumes.

@@ -19,7 +19,7 @@ use crate::diagnosis::index::Index;
 use crate::diagnosis::inventory::{EMPTY_START_NOTICE, needs_backups};
 use crate::diagnosis::{Finding, Severity, Step};
 
-/// Policies that are created within this time count as created together.
+/// A SnapshotPolicy that is created less than this long after another does not indicate a renamed workload.
 const SAME_SET_UP: SignedDuration = SignedDuration::from_hours(1);
 
 /// An error for each PVC that has replaced a protected one, even in a namespace that is labelled as unprotected.
@@ -89,8 +89,9 @@ fn moves_to<'a>(index: &Index<'a>, pvc: &PersistentVolumeClaim, time: Timestamp)
     moves
 }
 
-/// Whether the PVC has a policy of its own that is older than that of the PVC `former`, or hardly newer. The two then
-/// belong to different applications.
+/// Whether the two PVCs belong to applications that ran side by side. That is assumed if `pvc` has a separate
+/// SnapshotPolicy, created before that of `former` or within [`SAME_SET_UP`] after it. If `former` has no policy, the
+/// creation time of that PVC counts instead.
 fn was_protected_beside(index: &Index<'_>, pvc: &PersistentVolumeClaim, former: &str) -> bool {
     let namespace = pvc.namespace().unwrap_or_default();
     let policy_of = |name: &str| index.inventory.policy_of(&namespace, name);

@@ -112,7 +112,7 @@ fn reservation(facts: &RestoreFacts) -> Option<&PersistentVolumeClaim> {
     (facts.created(pvc) && pvc.is_pending()).then_some(&*pvc.object)
 }
 
-/// Whether the PVC is missing or still a reservation, so that a failure leaves none.
+/// Whether no target PVC remains if the Restore fails now: it does not exist, or is still Pending and will be deleted.
 #[must_use]
 pub fn leaves_no_pvc(facts: &RestoreFacts) -> bool {
     facts.named_pvc.is_none() || reservation(facts).is_some()

@@ -20,7 +20,7 @@ fn used_reading(env: &TestEnv) -> bool {
     job.to_string().contains("notes")
 }
 
-/// Starts a rollback, and presses Ctrl-C during its first reading.
+/// Starts a rollback, and presses Ctrl-C while it reads the volume of the running application.
 async fn interrupt_first_reading(env: &TestEnv) {
     env.set_fault(Op::Read, Fault::Stall);
     let (output, ()) = tokio::join!(env.run("rollback wiki --yes"), async {
@@ -126,6 +126,7 @@ async fn safety_backup_of_a_dead_rollback_never_reads_the_running_application_an
     env.clear_faults();
 
     env.advance("1h").await;
+    assert_eq!(safety_backups(&env).len(), 1);
     env.run("snapshots").await.assert_has("Pending,SafetyBackup");
     env.advance("6h").await;
     assert_eq!(safety_backups(&env), [""; 0]);
